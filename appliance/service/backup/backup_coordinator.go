@@ -10,7 +10,6 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
-	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 )
@@ -131,7 +130,11 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 	case call.Sample:
 		out.Sample, err = c.Comparer.SampleSnapshot(ctx, call.Image.snapshot())
 	case call.CopyTo == "":
-		out.SnapshotMap, err = mapSnapshot(ctx, c.Comparer, call)
+		out.SnapshotMap, err = c.Comparer.MapAroundChanges(ctx,
+			call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)
+		if errors.Is(err, coordinator.ErrUnusableBase) {
+			err = unusableBaseError(err)
+		}
 	default:
 		err = c.Snapshots.CopySnapshot(ctx, protocol.Meta{Key: protocol.NewKey(), Epoch: c.Volume.Epoch()},
 			call.Image.Name, call.CopyTo)
@@ -140,20 +143,4 @@ func (svc *Service) serveSnapshotCall(ctx context.Context, call snapshotCall) (o
 		}
 	}
 	return out, err
-}
-
-// mapSnapshot gives a base up only at the second read error, since a full copy costs far more than a comparison.
-func mapSnapshot(
-	ctx context.Context, c coordinator.Comparer, call snapshotCall,
-) (m coordinator.SnapshotMap, err error) {
-	for range 2 {
-		m, err = c.MapAroundChanges(ctx, call.Image.snapshot(), call.Base.snapshot(), call.DataUnit)
-		if !errors.Is(err, coordinator.ErrUnusableBase) {
-			return m, err
-		}
-		if !filesystem.IsReadError(err) {
-			break
-		}
-	}
-	return m, unusableBaseError(err)
 }

@@ -2,6 +2,7 @@ package compare
 
 import (
 	"context"
+	"errors"
 
 	"golang.org/x/sys/unix"
 
@@ -119,6 +120,9 @@ func (cr *Comparer) compareVersions(ctx context.Context, order comparison) (m Sn
 	err = cr.withMemory(ctx, func(r *memory.Reservation) (err error) {
 		order.memory = r
 		m, err = cr.comparePasses(ctx, order)
+		if errors.Is(err, ErrUnusableBase) && filesystem.IsReadError(err) { // it may pass, and a full copy costs more
+			m, err = cr.comparePasses(ctx, order)
+		}
 		return err
 	})
 	return m, err

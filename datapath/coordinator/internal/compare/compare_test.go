@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"lunar/datapath/coordinator/internal/term"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/internal/memory"
 )
@@ -46,6 +47,32 @@ func TestOnlyALargeComparisonWaitsForMemory(t *testing.T) {
 	}
 	if err := compare(small + 1); err != nil {
 		t.Errorf("a large comparison with free memory: %v", err)
+	}
+}
+
+func TestBaseIsUnusableOnlyAtTheSecondReadError(t *testing.T) {
+	cr := &Comparer{term: term.New(nil, nil, nil, term.Options{})}
+	lasting := context.DeadlineExceeded // for which the term does not probe its device
+	unreadable := filesystem.AsReadError(lasting)
+	for name, c := range map[string]struct {
+		opens    []error
+		unusable bool
+	}{
+		"one read error":  {[]error{unreadable, nil}, false},
+		"two read errors": {[]error{unreadable, unreadable}, true},
+		"another error":   {[]error{lasting}, true},
+	} {
+		opens := 0
+		_, err := cr.compareVersions(t.Context(), comparison{
+			base: func(context.Context) (*versionCursor, error) {
+				opens++
+				return sieve(1), c.opens[opens-1]
+			},
+			file: func(context.Context) (*versionCursor, error) { return nil, term.ErrClosed },
+		})
+		if opens != len(c.opens) || errors.Is(err, ErrUnusableBase) != c.unusable {
+			t.Errorf("%s: %d attempts: %v", name, opens, err)
+		}
 	}
 }
 
