@@ -34,6 +34,8 @@ type Job struct {
 	State JobState  `json:"state,omitempty"`
 	Ended time.Time `json:"ended,omitzero"`
 
+	WaitsFor string `json:"waitsFor,omitempty"` // "memory" while other jobs and uploads have it
+
 	Failure string `json:"failure,omitempty"` // in lists: the error's message, or only its code
 }
 

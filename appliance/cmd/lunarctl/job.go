@@ -42,6 +42,9 @@ func (c jobCommands) list(ctx context.Context, all bool) error {
 }
 
 func jobPercent(j *api.Job) string {
+	if j.WaitsFor != "" {
+		return "waits for " + j.WaitsFor
+	}
 	if j.Total <= 0 {
 		return ""
 	}

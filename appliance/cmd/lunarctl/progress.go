@@ -47,6 +47,9 @@ func (c *cli) showJob(ctx context.Context, object string) {
 // jobLine formats a job's progress.
 func jobLine(j *api.Job, now time.Time) string {
 	took := now.Sub(j.Since)
+	if j.WaitsFor != "" {
+		return j.Object + ": waits for " + j.WaitsFor
+	}
 	if j.Total <= 0 {
 		return fmt.Sprintf("%s: %s, %v", j.Object, unknownProgress, took.Round(time.Second))
 	}

@@ -25,6 +25,7 @@ func TestJobLine(t *testing.T) {
 	}{
 		{api.Job{Object: "V/a", Done: 1 << 29, Total: 2 << 30, Since: now.Add(-9 * time.Second)}, "V/a: 25% of 2GiB, 56.9MiB/s, 27s left"},
 		{api.Job{Object: "/dev/sdb", Since: now}, "/dev/sdb: under way, 0s"},
+		{api.Job{Object: "V", WaitsFor: "memory", Since: now}, "V: waits for memory"},
 	} {
 		if got := jobLine(&c.job, now); got != c.want {
 			t.Errorf("%q, want %q", got, c.want)

@@ -2,6 +2,7 @@ package operation
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -9,6 +10,7 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/cluster/store"
+	"lunar/internal/memory"
 )
 
 // ErrCanceled is the cause of a job's context after JobList.Cancel.
@@ -16,7 +18,8 @@ var ErrCanceled = api.Errorf(api.Canceled, "the job was canceled")
 
 // JobList tracks this node's long operations in progress. The zero value is ready to use.
 type JobList struct {
-	Node string // this node's name
+	Node string       // this node's name
+	Log  *slog.Logger // may be nil
 
 	mu  sync.Mutex // guards all, and the fields of its jobs
 	all []*Job     // the oldest first
@@ -28,6 +31,7 @@ type Job struct {
 	owner   string
 	cancel  context.CancelCauseFunc // nil: it cannot be canceled
 	users   int                     // calls of End that are due
+	waits   int                     // for memory, now
 	unnamed bool                    // it is a request whose work has not called Start
 	done    atomic.Int64            // bytes
 }
@@ -75,7 +79,7 @@ func (l *JobList) Start(ctx context.Context, kind, object string, total int64) (
 	if first, ok := ctx.Value(firstJobKey{}).(*atomic.Pointer[Job]); ok {
 		first.CompareAndSwap(nil, job)
 	}
-	ctx = job.bind(ctx)
+	ctx = l.bind(ctx, job)
 	return ctx, job
 }
 
@@ -85,7 +89,7 @@ func (l *JobList) StartRequest(ctx context.Context, id, kind, object string) (co
 	defer l.mu.Unlock()
 	job := l.add(api.Job{ID: id, Kind: kind, Object: object})
 	job.unnamed = true
-	return context.WithValue(job.bind(ctx), requestJobKey{}, job), job
+	return context.WithValue(l.bind(ctx, job), requestJobKey{}, job), job
 }
 
 // Begin is Start for work that cannot be canceled.
@@ -103,11 +107,36 @@ func (l *JobList) add(info api.Job) *Job {
 }
 
 // bind gives the job to the caller in ctx, and returns the context of its work.
-func (job *Job) bind(ctx context.Context) context.Context {
+func (l *JobList) bind(ctx context.Context, job *Job) context.Context {
 	job.info.By = api.AuthorOf(ctx)
 	job.owner, _ = OwnerOf(ctx)
 	ctx, job.cancel = context.WithCancelCause(ctx)
-	return ctx
+	return memory.WithWaitObserver(ctx, func() func() { return l.beginMemoryWait(job) })
+}
+
+// ShowMemoryWaits is for work that has no job yet. It returns a context in which each wait for memory is listed as one.
+func (l *JobList) ShowMemoryWaits(ctx context.Context, kind, object string) context.Context {
+	return memory.WithWaitObserver(ctx, func() func() {
+		job := l.Begin(kind, object, 0)
+		l.beginMemoryWait(job)
+		return func() { l.End(job) }
+	})
+}
+
+func (l *JobList) beginMemoryWait(job *Job) (end func()) {
+	l.mu.Lock()
+	job.waits++
+	info := job.info
+	l.mu.Unlock()
+	if l.Log != nil {
+		l.Log.Warn("a job waits for memory that other jobs and uploads are using", "job", info.ID, "kind", info.Kind,
+			"object", info.Object)
+	}
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		job.waits--
+	}
 }
 
 // End removes a job from the list.
@@ -160,6 +189,9 @@ func (l *JobList) Describe(job *Job) OwnedJob {
 func (job *Job) describe() OwnedJob {
 	out := OwnedJob{job.info, job.owner}
 	out.Done = job.done.Load()
+	if job.waits > 0 {
+		out.WaitsFor = "memory"
+	}
 	return out
 }
 
