@@ -61,6 +61,7 @@ func (b *activeBackup) open(ctx context.Context) error {
 	if len(b.images) == 0 {
 		return errSnapshotGone(b.record.Served())
 	}
+	ctx = b.svc.deps.Jobs.ShowMemoryWaits(ctx, "backup.begin", b.v.Name())
 	b.releaseLists, err = memory.Jobs().Keep(ctx, func(r *memory.Reservation) error {
 		return b.prepareExports(ctx, served, bases, r)
 	})

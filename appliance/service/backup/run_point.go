@@ -189,13 +189,20 @@ func (r *backupRun) writeImage(ctx context.Context, p *archive.Point, c plannedC
 	return r.writer.Add(ctx, p, source)
 }
 
-// keepMemory waits for as long as other work has the memory of this node or of the coordinator. A run that failed
-// instead would repeat its hooks and its snapshot, and the next failure would leave the image out.
+// memoryWaitLimit is how long a run waits for the memory for one image.
+const memoryWaitLimit = 6 * time.Hour
+
+// keepMemory waits while other work has the memory of this node or of the coordinator. A run that failed at once would
+// repeat its hooks and its snapshot, and the next failure would leave the image out.
 func keepMemory(ctx context.Context, build func(*memory.Reservation) error) (release func(), err error) {
-	for {
-		release, err = memory.Jobs().Keep(ctx, build)
-		if ctx.Err() != nil || api.ReasonOf(operation.APIError(err)) != api.MemoryBusy {
+	deadline := time.Now().Add(memoryWaitLimit)
+	for first := true; ; first = false {
+		release, err = memory.Jobs().KeepWithin(ctx, time.Until(deadline), build)
+		if ctx.Err() != nil || api.ReasonOf(operation.APIError(err)) != api.MemoryBusy || time.Until(deadline) <= 0 {
 			return release, err
+		}
+		if first { // a comparison has given up, perhaps on another node
+			defer memory.ReportWait(ctx)()
 		}
 	}
 }

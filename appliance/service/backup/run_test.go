@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lunar/appliance/api"
@@ -155,6 +156,28 @@ func TestRunWaitsForMemoryAndDropsOnlyAnUnusableBase(t *testing.T) {
 			t.Errorf("%s: maps with a base %v: %v", name, source.withBase, err)
 		}
 	}
+}
+
+func TestRunReportsAndEndsItsWaitForMemory(t *testing.T) {
+	memory.Jobs() // it must belong to no bubble
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*memoryWaitLimit)
+		defer cancel()
+		var jobs operation.JobList
+		ctx, job := jobs.Start(ctx, "backup.run", "V", 0)
+		began, during := time.Now(), ""
+		_, err := keepMemory(ctx, func(*memory.Reservation) error {
+			during = jobs.Describe(job).WaitsFor
+			time.Sleep(time.Minute)
+			return operation.APIError(memory.ErrBusy)
+		})
+		if api.ReasonOf(err) != api.MemoryBusy || time.Since(began) != memoryWaitLimit {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+		if after := jobs.Describe(job).WaitsFor; during != "memory" || after != "" {
+			t.Errorf("the job waits for %q, and then for %q", during, after)
+		}
+	})
 }
 
 func TestRunReservesItsListsAndTables(t *testing.T) {
