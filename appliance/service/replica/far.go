@@ -10,7 +10,6 @@ import (
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/replica/stream"
 	"lunar/appliance/service/site"
-	"lunar/internal/memory"
 	"lunar/internal/progress"
 )
 
@@ -199,7 +198,9 @@ func (f *farSite) Transfer(
 	if err != nil {
 		return roles.Traffic{}, 0, err
 	}
-	source, err := svc.points(r).Send(ctx, p, base, w.Plan)
+	part := svc.points(r)
+	part.Urgent = f.slot.isUrgent()
+	source, err := part.Send(svc.deps.Jobs.ShowMemoryWaits(ctx, "replica.send", jobObject(r)), p, base, w.Plan)
 	if err != nil {
 		return roles.Traffic{}, 0, err
 	}
@@ -211,7 +212,7 @@ func (f *farSite) Transfer(
 	sender, err := stream.NewSender(source.Images, stream.SendOptions{
 		Client: f.link.Client(), URL: f.link.URL(pathBatches + r.ID + "/" + w.Session), Refusal: f.link.Refusal,
 		From: source.From, Rate: f.loop.rate.Load, NoCompress: r.NoCompress, Connections: f.connections,
-		Memory: memory.Jobs(),
+		Memory: part.Memory(),
 	})
 	if err != nil {
 		return roles.Traffic{}, 0, err

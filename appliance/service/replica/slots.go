@@ -81,6 +81,8 @@ func (h *slotHolder) take(ctx context.Context, urgent bool) error {
 	}
 }
 
+func (h *slotHolder) isUrgent() bool { return h.claim != nil && h.claim.urgent }
+
 // endStep gives the slot back. A step that has waited in vain leaves its place in the queue to the next one, so
 // that later points of other replicas do not pass it for ever.
 func (h *slotHolder) endStep() {

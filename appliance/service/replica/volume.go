@@ -104,6 +104,7 @@ func (v *replicaVolume) Receive(
 		return nil, err
 	}
 	part := svc.points(r) // with the images that are suspect by now
+	part.Urgent = engineRecord(r).AwaitsFinal()
 	if err := v.pinLastCopy(ctx, r, manifest); err != nil {
 		return nil, err
 	}

@@ -8,7 +8,6 @@ import (
 
 	"lunar/appliance/service/replica/roles"
 	"lunar/appliance/service/replica/stream"
-	"lunar/internal/memory"
 )
 
 // CopyTo gives another volume of this site the point p, under the same label. Both volumes have base, which may be nil.
@@ -42,7 +41,7 @@ func (r *Replica) copyRound(
 		return 0, err
 	}
 	sender, err := stream.NewSender(source.Images,
-		stream.SendOptions{Local: session.Stream, From: source.From, NoCompress: true, Memory: memory.Jobs()})
+		stream.SendOptions{Local: session.Stream, From: source.From, NoCompress: true, Memory: r.Memory()})
 	if err == nil {
 		err = sender.Run(ctx)
 	}

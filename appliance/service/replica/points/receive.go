@@ -52,7 +52,7 @@ func (r *Replica) Receive(
 		s := &Session{stored: p.Stored, work: work, manifest: m, files: newOpenFiles(g.io, true)}
 		_, last := m.rounds(plan.Holds)
 		s.final = plan.Round >= last
-		if s.Stream, err = s.newReceiver(plan); err != nil {
+		if s.Stream, err = s.newReceiver(plan, r.Memory()); err != nil {
 			return nil, errors.Join(err, work.setState(ctx, workState{}))
 		}
 		s.Plan, err = json.Marshal(plan)
@@ -70,7 +70,7 @@ func (g *groupVolume) checkFits(m *pointManifest) error {
 	return g.checkVolume()
 }
 
-func (s *Session) newReceiver(plan transferPlan) (*stream.Receiver, error) {
+func (s *Session) newReceiver(plan transferPlan, budget *memory.Budget) (*stream.Receiver, error) {
 	var sinks []stream.SinkImage
 	for i, at := range s.manifest.filesIn(s.work.at) {
 		im := &s.manifest.Images[i]
@@ -80,8 +80,7 @@ func (s *Session) newReceiver(plan transferPlan) (*stream.Receiver, error) {
 		plan.From = position
 		return operation.APIError(s.work.setState(ctx, workState{Toward: plan}))
 	}
-	return stream.NewReceiver(sinks,
-		stream.ReceiveOptions{From: plan.From, Checkpoint: checkpoint, Memory: memory.Jobs()})
+	return stream.NewReceiver(sinks, stream.ReceiveOptions{From: plan.From, Checkpoint: checkpoint, Memory: budget})
 }
 
 // Close ends the session and closes its files. The next one continues from what has arrived.

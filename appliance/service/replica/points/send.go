@@ -75,12 +75,8 @@ func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, pl
 		}
 		rounds, last := point.rounds(far.Holds)
 		out := &Outgoing{From: far.From, RoundsLeft: max(0, last-far.Round), files: newOpenFiles(g.io, false)}
-		out.releaseLists, err = memory.Jobs().Keep(ctx, func(kept *memory.Reservation) (err error) {
-			reserve := kept.Grow
-			if p.Final { // hosts wait for it, and a first copy may keep its memory for days
-				reserve = func(int64) error { return nil }
-			}
-			out.Images, err = g.newMapper(point, older).mapRound(ctx, far, rounds, reserve)
+		out.releaseLists, err = r.Memory().Keep(ctx, func(kept *memory.Reservation) (err error) {
+			out.Images, err = g.newMapper(point, older).mapRound(ctx, far, rounds, kept.Grow)
 			return err
 		})
 		if err != nil {

@@ -63,3 +63,19 @@ func TestRoundReservesTheListsOfAllImages(t *testing.T) {
 		t.Errorf("three images in the round: %v, %v", images, err)
 	}
 }
+
+func TestOnlyAnUrgentPointIgnoresOtherJobs(t *testing.T) {
+	noWait, cancel := context.WithCancel(t.Context())
+	cancel()
+	all := func(r *memory.Reservation) error { return r.Grow(memory.Jobs().Size()) }
+	release, err := memory.Jobs().Keep(t.Context(), all)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer release()
+	for _, urgent := range []bool{false, true} {
+		if _, err := (&Replica{Urgent: urgent}).Memory().Keep(noWait, all); (err == nil) != urgent {
+			t.Errorf("urgent %t: %v", urgent, err)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package points
 
 import (
 	"context"
+	"math"
 	"path"
 	"slices"
 	"strings"
@@ -20,6 +21,7 @@ import (
 	"lunar/datapath/coordinator"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
+	"lunar/internal/memory"
 )
 
 // Deps holds the arguments of NewStore.
@@ -99,7 +101,17 @@ func inSources(at string, sources []string) bool {
 type Replica struct {
 	Group
 	Current func(context.Context) (Group, error) // reads Group anew, which follows renames; may be nil
+	Urgent  bool                                 // its point belongs to a planned failover
 	store   *Store
+}
+
+// Memory returns the budget of the replica's transfer. An urgent one has no limit, since hosts wait for it and a first
+// copy may keep the node's budget for days.
+func (r *Replica) Memory() *memory.Budget {
+	if r.Urgent {
+		return memory.NewBudget(math.MaxInt64)
+	}
+	return memory.Jobs()
 }
 
 // Replica returns the replica of a group.
