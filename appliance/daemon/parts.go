@@ -133,7 +133,7 @@ type nodeParts struct {
 // newParts builds the parts from the bottom up. Database, engine, iSCSI server and sockets are
 // open.
 func (d *Daemon) newParts() *nodeParts {
-	p := &nodeParts{events: d.events, jobs: &operation.JobList{Node: d.config.Node.Name}}
+	p := &nodeParts{events: d.events, jobs: &operation.JobList{Node: d.config.Node.Name, Log: d.log}}
 	d.buildCore(p)
 	d.buildServing(p)
 	d.buildImages(p)
@@ -274,6 +274,7 @@ func (d *Daemon) buildImages(p *nodeParts) {
 		Node: d.config.Node.Name, Log: d.log, Jobs: p.jobs, Socket: d.config.Socket,
 		Changes: p.changes, Events: p.events, Membership: p.membership, Volumes: p.volumes,
 		Exports: p.exports, Targets: p.targets, Sessions: p.sessions, Images: p.images,
+		PoolBytes: d.engine.Pool().Size(),
 	})
 	p.setups = setup.NewService(setup.Deps{
 		DB: d.db, Events: p.events, Volumes: p.volumes, Targets: export.NewSetupAccess(p.targets),

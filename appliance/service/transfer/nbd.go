@@ -49,12 +49,22 @@ func RetryUntilBuffer(ctx context.Context, move func() error) error {
 	}
 }
 
-// Read implements nbd.Export.
-func (x *transferExport) Read(ctx context.Context, p []byte, off int64) error {
-	err := RetryUntilBuffer(ctx, func() error {
-		_, err := x.image.ReadAt(p, off)
+// withBuffer calls move, which takes one buffer of the engine's pool, within the share of the transfers.
+func (x *transferExport) withBuffer(ctx context.Context, move func() (int, error)) error {
+	release, err := x.t.svc.buffers.acquire(ctx, x.t.v)
+	if err != nil {
+		return err
+	}
+	defer release()
+	return RetryUntilBuffer(ctx, func() error {
+		_, err := move()
 		return err
 	})
+}
+
+// Read implements nbd.Export.
+func (x *transferExport) Read(ctx context.Context, p []byte, off int64) error {
+	err := x.withBuffer(ctx, func() (int, error) { return x.image.ReadAt(p, off) })
 	if x.readOnly && err == nil {
 		x.t.job.Reached(off + int64(len(p)))
 	}
@@ -66,11 +76,7 @@ func (x *transferExport) Write(ctx context.Context, p []byte, off int64, fua boo
 	if err := x.t.spend(ctx, int64(len(p))); err != nil {
 		return err
 	}
-	err := RetryUntilBuffer(ctx, func() error {
-		_, err := x.image.WriteAt(p, off)
-		return err
-	})
-	if err != nil {
+	if err := x.withBuffer(ctx, func() (int, error) { return x.image.WriteAt(p, off) }); err != nil {
 		return err
 	}
 	x.t.written.add(off, int64(len(p)))

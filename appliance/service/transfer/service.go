@@ -47,6 +47,7 @@ type Deps struct {
 	Targets    *export.Service
 	Sessions   *export.SessionList
 	Images     *images.Service
+	PoolBytes  int64 // the size of the engine's buffer pool
 }
 
 // Service imports and exports the content of images by NBD.
@@ -54,11 +55,12 @@ type Service struct {
 	deps Deps
 
 	registry transferRegistry
+	buffers  *poolShare
 }
 
 // NewService returns a Service. It starts no goroutine.
 func NewService(d Deps) *Service {
-	return &Service{deps: d}
+	return &Service{deps: d, buffers: newPoolShare(d.PoolBytes)}
 }
 
 // Limits of transfers.

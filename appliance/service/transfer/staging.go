@@ -165,9 +165,8 @@ func (a *StagingArea) appendChunk(ctx context.Context, chunk []byte, n int) erro
 		}
 	}
 	clear(chunk[n:])
-	return errors.Join(ctx.Err(), RetryUntilBuffer(ctx, func() error {
-		_, err := a.t.export.image.WriteAt(chunk[:roundUp(int64(n), stagingBlock)], off)
-		return err
+	return errors.Join(ctx.Err(), a.t.export.withBuffer(ctx, func() (int, error) {
+		return a.t.export.image.WriteAt(chunk[:roundUp(int64(n), stagingBlock)], off)
 	}))
 }
 
