@@ -59,7 +59,7 @@ func (fw *firstWriter) writeFilling(writes []*mappingWrite, unit int64) (fills [
 	if len(units) > 0 {
 		buf := fw.im.c.fillBuffers.Get()
 		defer fw.im.c.fillBuffers.Put(buf)
-		fills = fw.readUnits(units, buf[:])
+		fills = fw.readUnits(units, buf.Bytes)
 		fw.im.c.fs.CrashPoint("units read")
 		fw.im.fills.Begin(shared)
 		fills = fw.writeMerged(writes, fills)

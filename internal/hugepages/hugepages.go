@@ -1,4 +1,5 @@
-// Package hugepages puts the buffers of a benchmark's peers in transparent huge pages, like the engine's buffer pool.
+// Package hugepages puts the buffers of fills and of a benchmark's peers in transparent huge pages, like the engine's
+// buffer pool.
 //
 // A buffer in a huge page is one segment of a disk request, rather than one segment per 4 KiB. On a virtual disk
 // this can triple the speed of large transfers, so a comparison with small pages would say little about the programs.

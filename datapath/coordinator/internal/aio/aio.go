@@ -44,7 +44,7 @@ const (
 
 // Transfer is one read or write.
 type Transfer struct {
-	P         []byte // aligned and on the heap
+	P         []byte // aligned and not on a stack
 	Off       int64
 	Submitted bool // the kernel has taken it
 	Done      bool // all of it was transferred
@@ -84,7 +84,7 @@ func (a *aioContext) close() error {
 }
 
 // transfer submits at most Depth reads or writes, waits for all, and marks those that completed in
-// full. The buffers are on the heap, so their addresses do not change.
+// full. The buffers are not on a stack, so their addresses do not change.
 func (a *aioContext) transfer[R Request](fd int, opcode uint16, writes []R) {
 	for i, r := range writes {
 		w := r.io()

@@ -73,7 +73,7 @@ func (h *Host) copyRanges(from, to *os.File, ranges []layout.Range) error {
 	buf := h.Buffers.Get()
 	defer h.Buffers.Put(buf)
 	var pieces []*aio.Transfer
-	free := buf[:]
+	free := buf.Bytes
 	for _, r := range ranges {
 		for r.Len > 0 {
 			if len(free) == 0 || len(pieces) == aio.Depth {
@@ -81,7 +81,7 @@ func (h *Host) copyRanges(from, to *os.File, ranges []layout.Range) error {
 					return err
 				}
 				pieces = nil
-				free = buf[:]
+				free = buf.Bytes
 			}
 			n := min(r.Len, int64(len(free)))
 			pieces = append(pieces, &aio.Transfer{P: free[:n], Off: r.Off})
