@@ -20,8 +20,9 @@ const (
 	maxWindow = 8 << 20
 	// maxSavesAhead bounds the windows of an image that are being saved.
 	maxSavesAhead = 2
-	// roomPerWindow is how many times a window must fit into the free space beyond the floor of the thick images.
-	roomPerWindow = 16
+	// saveAheadMargin is the free space that a window must leave beyond the floor of the thick images. It allows for
+	// the windows that other images are saving.
+	saveAheadMargin = 64 << 20
 )
 
 // saveAhead follows the sequential writers of an image with a chain.
@@ -29,6 +30,7 @@ type saveAhead struct {
 	mu      sync.Mutex    // guards the fields below; taken before the Writer's lock
 	writer  *chain.Writer // of the layer to which the streams have added
 	streams sequential.Detector
+	failed  bool // a window of writer has failed
 	running int
 }
 
@@ -40,6 +42,10 @@ func (sv *chainSaver) saveAheadOf(ranges ...layout.Range) {
 	if a.writer != w {
 		a.writer = w
 		a.streams = sequential.Detector{}
+		a.failed = false
+	}
+	if a.failed {
+		return
 	}
 	for _, r := range ranges {
 		if !w.Needs(r) {
@@ -56,20 +62,30 @@ func (sv *chainSaver) saveAheadOf(ranges ...layout.Range) {
 	}
 }
 
-// saveWindow saves and grants r, unless w has been replaced. It ignores errors: each write to a unit that has remained
-// unsaved tries again, and then has the remedies of despiteSnapshots.
+// saveWindow saves and grants r, unless w has been replaced. After an error, each write to a unit that has remained
+// unsaved tries again, and then has the remedies of despiteSnapshots. No further window is begun for w, because a disk
+// may take seconds to give up on a sector, and the writes to the rest of the window wait for that.
 func (sv *chainSaver) saveWindow(w *chain.Writer, r layout.Range) {
-	c := sv.im.c
-	if c.fs.FreeBytes() >= c.reserve.Floor()+roomPerWindow*r.Len {
-		c.fs.CrashPoint("saving ahead")
-		_ = sv.im.locks.withShared(c.term.Ctx, r, func() error {
-			if sv.writer.Load() == w && sv.save(r) == nil {
-				sv.grantAllSaved(r)
-			}
+	c, a := sv.im.c, &sv.ahead
+	c.fs.CrashPoint("saving ahead")
+	err := sv.im.locks.withShared(c.term.Ctx, r, func() error {
+		if sv.writer.Load() != w || c.fs.FreeBytes()-r.Len < c.reserve.Floor()+saveAheadMargin {
 			return nil
-		})
+		}
+		if err := sv.save(r); err != nil {
+			return err
+		}
+		sv.grantAllSaved(r)
+		return nil
+	})
+	if err != nil && c.term.Ctx.Err() == nil {
+		c.opts.Log.Warn("cannot save ahead of sequential writes; each write now saves its own old data",
+			"image", sv.im.name(), "err", err)
 	}
-	sv.ahead.mu.Lock()
-	defer sv.ahead.mu.Unlock()
-	sv.ahead.running--
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.running--
+	if err != nil && a.writer == w {
+		a.failed = true
+	}
 }

@@ -99,11 +99,12 @@ func TestChainSavesNothingAheadOnAFullVolume(t *testing.T) {
 	a := v.filledImage(t, pattern(streamedSize, 1))
 	v.takeSnapshot(t, "s", "a")
 	content := pattern(streamedSize, 2)
-	a.write(t, content[:streamStart], 0)
-	const left = 18 * mib // a little more than the floor
+	release := a.holdFirstWindow(t, content)
+	const left = 40 * mib // the floor and a part of the margin
 	filler := protocol.CreateOptions{Size: (v.freeBytes(t) - left) &^ (mib - 1), Thick: true}
 	mustSucceed(t, v.Create(ctx, v.meta(), "filler", filler))
-	a.stream(t, content, streamStart, firstWindow.Off)
+	release()
+	a.awaitSavesAhead(t)
 	if n := v.changedSince(t, "s"); n != firstWindow.Off {
 		t.Errorf("%d bytes were written, and %d saved", firstWindow.Off, n)
 	}
@@ -145,14 +146,25 @@ func TestChainSaveAheadMeetsABadSector(t *testing.T) {
 	})
 	a.holdFirstWindow(t, content)()
 	a.awaitSavesAhead(t)
+	var windows atomic.Int64
+	v.OnStep(func(step string) {
+		if step == "saving ahead" {
+			windows.Add(1)
+		}
+	})
 	a.stream(t, content, firstWindow.Off, bad)
 	if s := v.listed(t, "s"); s.BadBlock || s.Damaged != "" {
 		t.Errorf("before a write to the bad sector: %+v", s)
 	}
 	a.stream(t, content, bad, streamedSize)
 	wantBytes(t, "the image", a.read(t, 0, streamedSize), content)
+	if n := windows.Load(); n > 0 {
+		t.Errorf("%d windows have followed the failed one", n)
+	}
 	disk.Set(t, faultdisk.Faults{})
 	v.wantSnapshot(t, "s", old)
+	v.takeSnapshot(t, "next", "a")
+	a.holdFirstWindow(t, old)() // a new layer is saved ahead again
 }
 
 // The power fails at each write and flush of a save ahead, and of the writes that rely on it.
