@@ -33,7 +33,7 @@ const (
 // nodes have no /ClusterStorage. Resets do not concern the other site.
 var notReplicated = []string{
 	"write bytes to the file", "copy between files", "write beside shared blocks", "read across a snapshot",
-	"stream after a snapshot", "clone image", "clone snapshot", "pin and map a backup",
+	"clone image", "clone snapshot", "pin and map a backup",
 	"backup of clones", "backup", "restore", "restore in place", "delete backups", "fill the volume", resetName,
 }
 

@@ -2,7 +2,6 @@ package model
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -202,22 +201,33 @@ func (w *worker) readAcrossSnapshot() error {
 	return err
 }
 
-// streamAfterSnapshot writes sequentially through all nodes, for so long that a chain saves ahead of the writes. The
-// other workers go on changing the image, also where it is being saved.
+// streamAfterSnapshot writes sequentially through all nodes, so that a chain saves ahead of the writes. That takes
+// 32 units without a gap, so the snapshot gets the smallest unit, and other workers are kept out of the stream. The
+// last window is mostly left saved but unchanged.
 func (w *worker) streamAfterSnapshot() error {
+	const bulk, singles, rest = 64 * blockSectors, 16 * blockSectors, 8 * blockSectors
+	region := sectorRange{(1 + w.random.IntN(leastSize/mibSectors-1)) * mibSectors, bulk + singles + rest}
+	var s *snapshot
+	var c copyWindows
 	return w.withAnyImage(func(im *image) error {
-		stream := func() error { return w.stream(im) }
-		var s *snapshot
-		var c copyWindows
+		stream := func(offset, count, piece int) func() error {
+			return func() error { return w.stream(im, sectorRange{region.first + offset, count}, piece) }
+		}
 		takeChained := func() error {
 			w.formats.setting.Lock()
 			defer w.formats.setting.Unlock()
 			return inTurn(
 				w.useCopyBeforeWrite,
+				func() error { return w.setUnit(blockSectors * sectorSize) },
 				func() (err error) { s, c, err = w.takeSnapshot(im); return err },
+				w.changeUnit,
 				func() error { return w.setFormat(lab.ClusterVolume, w.someFormat()) })
 		}
-		err := inTurn(stream, takeChained, stream) // the first stream fills the holes, which would need no save
+		err := claimed(im, region, func() error {
+			return inTurn(
+				stream(0, region.count, rest), // holes would need no save
+				takeChained, stream(0, bulk, rest), stream(bulk, singles, blockSectors))
+		})
 		if s != nil && tolerable(err) {
 			if err := w.keepSnapshot(s, c); err != nil {
 				return err
@@ -227,13 +237,10 @@ func (w *worker) streamAfterSnapshot() error {
 	})
 }
 
-// stream writes the start of an image in ascending order, without what other workers have claimed.
-func (w *worker) stream(im *image) error {
-	const piece = 16 * blockSectors
-	for first := 0; first < leastSize; first += piece {
-		part := sectorRange{first, piece}
-		err := claimed(im, part, func() error { return w.write(w.node(), im, part) })
-		if err != nil && !errors.Is(err, errSkipped) {
+// stream writes claimed sectors piece by piece, in ascending order.
+func (w *worker) stream(im *image, s sectorRange, piece int) error {
+	for first := s.first; first < s.end(); first += piece {
+		if err := w.write(w.node(), im, sectorRange{first, piece}); err != nil {
 			return err
 		}
 	}

@@ -33,7 +33,11 @@ func (r *modelRun) checkBackgroundPasses() error {
 }
 
 func (w *worker) changeUnit() error {
-	unit := api.SetAllocationUnit{Bytes: oneOf(w.random, []int64{4 << 10, 16 << 10, 64 << 10, 64 << 10, mib})}
+	return w.setUnit(oneOf(w.random, []int64{4 << 10, 16 << 10, 64 << 10, 64 << 10, mib}))
+}
+
+func (w *worker) setUnit(bytes int64) error {
+	unit := api.SetAllocationUnit{Bytes: bytes}
 	return w.demand(fmt.Sprint("set the unit to ", unit.Bytes), func(ctx context.Context, c *api.Client) error {
 		_, err := c.SetAllocationUnit(ctx, lab.ClusterVolume, unit)
 		return err
