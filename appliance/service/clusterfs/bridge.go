@@ -105,6 +105,11 @@ func (b *laneBridge) write(im Image, data []byte, off int64) error {
 	}
 	defer b.buffers.Put(p)
 	copy(p, data)
+	return b.writePooled(im, p, off)
+}
+
+// writePooled writes whole sectors from the start of a buffer from the pool.
+func (b *laneBridge) writePooled(im Image, p []byte, off int64) error {
 	return b.do(func(lane int, done func(error)) { im.Write(lane, p, off, false, done) })
 }
 
@@ -117,6 +122,15 @@ func (b *laneBridge) writeBytes(im Image, data []byte, off int64) error {
 func (b *laneBridge) size(im Image) (int64, error) {
 	err := b.do(im.Settle)
 	return im.Size(), err
+}
+
+// lengthInside returns how many of the n bytes at off lie inside the image.
+func (b *laneBridge) lengthInside(im Image, off, n int64) (int64, error) {
+	if off+n <= im.Size() {
+		return n, nil
+	}
+	size, err := b.size(im) // another node may have resized it
+	return min(n, max(0, size-off)), err
 }
 
 func (b *laneBridge) flush(im Image) error { return b.do(im.Flush) }

@@ -33,9 +33,7 @@ type fakeFile struct {
 	opens      int
 	flushes    int
 	settles    int
-	commits    int                       // calls of WriteBytes, and of CopyFrom with data
-	shared     int64                     // bytes that CopyFrom has given it
-	refusal    error                     // of CopyFrom
+	commits    int                       // calls of WriteBytes
 	fail       error                     // of I/O
 	later      func(lane int, fn func()) // nil: I/O ends at once
 }
@@ -287,24 +285,6 @@ func (f *fakeFile) Size() int64 {
 
 func (f *fakeFile) Settle(lane int, done func(error)) {
 	f.io(lane, 0, 0, done, func([]byte) { f.settles++ })
-}
-
-func (f *fakeFile) CopyFrom(lane int, src any, srcOff, dstOff, n int64, done func(error)) {
-	f.tree.mu.Lock()
-	refusal := f.refusal
-	f.tree.mu.Unlock()
-	from, ok := src.(*fakeFile)
-	if !ok {
-		refusal = syscall.EXDEV
-	}
-	if refusal != nil {
-		done(refusal)
-		return
-	}
-	f.io(lane, dstOff, n, done, func(q []byte) {
-		f.shared += int64(copy(q, from.data[srcOff:srcOff+n]))
-		f.commits += int(min(n, 1))
-	})
 }
 
 func (f *fakeFile) WriteBytes(_ int, p []byte, off int64, done func(error)) {

@@ -19,16 +19,18 @@ type fileHandle struct {
 	usesLocks atomic.Bool // it has requested a lock
 	lockLost  atomic.Bool // one of its locks was lost
 
+	syncsWrites bool // it was opened with O_SYNC or O_DSYNC
+
 	appendMu    sync.Mutex // held during an append; guards what follows
 	appendOwner uint64     // of the lock of appendByte; 0 before the first append
 }
 
-func (ns *Namespace) open(ctx context.Context, p volumePath) (fs.FileHandle, uint32, syscall.Errno) {
+func (ns *Namespace) open(ctx context.Context, p volumePath, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {
 	f, err := ns.images.acquire(ctx, p)
 	if err != nil {
 		return nil, 0, ns.loggedErrno("open", p, err)
 	}
-	h := &fileHandle{ns: ns, file: f}
+	h := &fileHandle{ns: ns, file: f, syncsWrites: flags&unix.O_DSYNC != 0}
 	if ns.fastPath != nil {
 		ns.fastPath.recordOpen(ctx, h)
 	}
@@ -43,13 +45,9 @@ func (h *fileHandle) awaitTurn(n int) { h.file.limit.Wait(h.ns.waitCtx, int64(n)
 func (h *fileHandle) Read(_ context.Context, dest []byte, off int64) (res fuse.ReadResult, bad syscall.Errno) {
 	h.awaitTurn(len(dest))
 	err := h.withImage(func(im Image) (err error) {
-		n := int64(len(dest))
-		if off+n > im.Size() { // another node may have resized it
-			size, err := h.ns.bridge.size(im)
-			if err != nil {
-				return err
-			}
-			n = min(n, max(0, size-off))
+		n, err := h.ns.bridge.lengthInside(im, off, int64(len(dest)))
+		if err != nil {
+			return err
 		}
 		if n == 0 || (off|n)%sector != 0 {
 			res, err = h.readUnaligned(im, dest[:n], off)
@@ -108,18 +106,23 @@ func (h *fileHandle) Write(ctx context.Context, data []byte, off int64) (uint32,
 	if flags, appends := noted.(uint32); appends {
 		err = h.appendAtEnd(ctx, data, off, flags&unix.O_DIRECT != 0)
 	} else {
-		err = h.withImage(func(im Image) error {
-			if n := int64(len(data)); (off|n)%sector != 0 || off+n > im.Size() {
-				return h.ns.bridge.writeBytes(im, data, off)
-			}
-			return h.ns.bridge.write(im, data, off)
-		})
+		err = h.writeAt(data, off, h.ns.bridge.write)
 	}
 	h.file.modified.Store(true)
 	if err != nil {
 		return 0, h.ns.loggedErrno("write", h.file.volumePath, err)
 	}
 	return uint32(len(data)), 0
+}
+
+// writeAt writes data with writeSectors if it is whole sectors inside the image, and otherwise through the coordinator.
+func (h *fileHandle) writeAt(data []byte, off int64, writeSectors func(Image, []byte, int64) error) error {
+	return h.withImage(func(im Image) error {
+		if n := int64(len(data)); (off|n)%sector != 0 || off+n > im.Size() {
+			return h.ns.bridge.writeBytes(im, data, off)
+		}
+		return writeSectors(im, data, off)
+	})
 }
 
 // setModTime sets the modification time of a file that was written, which direct I/O does not do. The data is safe

@@ -227,15 +227,6 @@ func (s lockCheckedImage) Unmap(lane int, off, n int64, done func(error)) {
 	s.Image.Unmap(lane, off, n, done)
 }
 
-// CopyFrom implements Image.
-func (s lockCheckedImage) CopyFrom(lane int, src any, srcOff, dstOff, n int64, done func(error)) {
-	if s.h.lockLost.Load() {
-		done(errLockLost)
-		return
-	}
-	s.Image.CopyFrom(lane, src, srcOff, dstOff, n, done)
-}
-
 // flushOwnerFS passes the lock owner of a close(2), which go-fuse hides, to fileHandle.Flush. A
 // request is identified by its cancel channel, which go-fuse passes on as the context's Done.
 type flushOwnerFS struct {

@@ -171,7 +171,7 @@ func (n *folderNode) Create(ctx context.Context, name string, flags, mode uint32
 	if bad != 0 {
 		return nil, nil, 0, bad
 	}
-	h, openFlags, bad := n.ns.open(ctx, p)
+	h, openFlags, bad := n.ns.open(ctx, p, flags)
 	if bad != 0 {
 		return nil, nil, 0, bad
 	}
@@ -237,7 +237,7 @@ func (n *imageNode) Open(ctx context.Context, mode uint32) (fs.FileHandle, uint3
 	if mode&syscall.O_ACCMODE != syscall.O_RDONLY && n.ns.readOnly != nil && n.ns.readOnly(p.volume, p.path) {
 		return nil, 0, syscall.EROFS
 	}
-	h, flags, bad := n.ns.open(ctx, p)
+	h, flags, bad := n.ns.open(ctx, p, mode)
 	if bad != 0 {
 		return nil, 0, bad
 	}

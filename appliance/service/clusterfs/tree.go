@@ -114,9 +114,6 @@ type Image interface {
 	Write(lane int, p []byte, off int64, fua bool, done func(error))
 	Flush(lane int, done func(error))
 	Unmap(lane int, off, n int64, done func(error))
-	// CopyFrom durably shares a range of the Image src with this image. It returns EXDEV, EOPNOTSUPP or EINVAL if that
-	// is impossible, and has then changed nothing. A length of 0 only checks the two images.
-	CopyFrom(lane int, src any, srcOff, dstOff, n int64, done func(error))
 	// MappedAt reports whether the byte at off is allocated, and the length of that run.
 	MappedAt(off int64) (mapped bool, n int64)
 	Close(ctx context.Context) error

@@ -13,7 +13,7 @@ import (
 
 // TestCopies counts the writes of cp, each of which costs a commit.
 func TestCopies(t *testing.T) {
-	const size = 8*mib + 1000
+	const size, steps = 8*mib + 1000, 9
 	b := newTestCluster(t)
 	coordinator, others := b.roles()
 	data := make([]byte, size)
@@ -27,20 +27,16 @@ func TestCopies(t *testing.T) {
 	}
 	for _, n := range []*lab.ClusterNode{coordinator, others[0]} {
 		first, second := n.Name+".first", n.Name+".second"
-		for _, c := range []struct {
-			from, to string
-			writes   uint64
-		}{
-			{original, b.pathOn(n, first), 9},
-			{b.pathOn(n, first), b.pathOn(n, second), 2}, // one extends the file, and one has its last bytes
+		for _, c := range []struct{ from, to string }{
+			{original, b.pathOn(n, first)},
+			{b.pathOn(n, first), b.pathOn(n, second)},
 		} {
 			before := writes(n)
 			b.run("cp", c.from, c.to)
-			if got := writes(n) - before; got != c.writes {
-				t.Errorf("%s took %d writes, want %d", c.to, got, c.writes)
+			if got := writes(n) - before; got != steps {
+				t.Errorf("%s took %d writes, want %d", c.to, got, steps)
 			}
 		}
-		b.run("dd", "if=/dev/zero", "of="+b.pathOn(n, first), "bs=1M", "count=2", "conv=notrunc")
 		b.run("cmp", original, b.pathOn(others[1], second))
 	}
 	b.ejectAndCheck()
