@@ -111,7 +111,7 @@ func (fw *firstWriter) commit() error { return fw.writeAndCommit(nil, 0, layout.
 func (fw *firstWriter) writeBatches() {
 	var done writeBatch
 	for {
-		next, commit := fw.queue.advance(done)
+		next, commit := fw.queue.advance(done, fw.im.saver.writer.Load().Needs)
 		if len(next) == 0 {
 			if commit {
 				fw.commitBatches()
@@ -131,8 +131,9 @@ func (fw *firstWriter) writeBatches() {
 const maxImbalance = 12
 
 // advance queues a written batch for its commit, and returns the next writes. Without any, the
-// caller is no longer the writer. If commit is set, it has to run commitBatches.
-func (q *writeQueue) advance(done writeBatch) (next []*mappingWrite, commit bool) {
+// caller is no longer the writer. If commit is set, it has to run commitBatches. needsSave is
+// called under mu, so it may take only a lock under which no other is taken, like chain.Writer's.
+func (q *writeQueue) advance(done writeBatch, needsSave func(layout.Range) bool) (next []*mappingWrite, commit bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.written.writes = append(q.written.writes, done.writes...)
@@ -141,7 +142,7 @@ func (q *writeQueue) advance(done writeBatch) (next []*mappingWrite, commit bool
 	if len(done.writes) > 0 {
 		q.batches++
 	}
-	q.gathering = q.shouldGather()
+	q.gathering = q.shouldGather(needsSave)
 	commit = !q.committing && !q.gathering && len(q.written.writes) > 0
 	q.committing = q.committing || commit
 	n := len(q.next)
@@ -164,7 +165,7 @@ const (
 // shouldGather reports whether the written batches should wait for the next one. A few small writes take less time than
 // a commit, and a host with a short queue would need two commits for each round. Only writes that have arrived are
 // awaited, so a write that is alone does not wait. The caller is the writer, and holds mu.
-func (q *writeQueue) shouldGather() bool {
+func (q *writeQueue) shouldGather(needsSave func(layout.Range) bool) bool {
 	if len(q.next) == 0 || q.batches >= maxGatheredBatches || len(q.written.writes)+len(q.next) > maxGatheredWrites {
 		return false
 	}
@@ -175,7 +176,8 @@ func (q *writeQueue) shouldGather() bool {
 		}
 		bytes += w.blocks().Len
 	}
-	return bytes <= maxGatheredBytes
+	saves := func(w *mappingWrite) bool { return needsSave(w.blocks()) } // a save has a flush of its own
+	return bytes <= maxGatheredBytes && !slices.ContainsFunc(q.next, saves)
 }
 
 // takeWritten returns what is due for a commit. If that is empty, the committer must exit.
@@ -380,13 +382,20 @@ func (fw *firstWriter) refuseBelowFloor(writes []*mappingWrite) {
 	if err == nil {
 		return
 	}
-	hasBlock := func(s layout.State) bool { return s == layout.Written || s == layout.Unwritten }
 	for _, w := range writes {
-		if len(w.P) > 0 && !fw.im.currentLayout().Is(w.data(), hasBlock) {
+		w.forgoFills() // the rest of a unit may need space too
+		if len(w.P) > 0 && fw.im.needsSpace(w.data()) {
 			w.P = nil
 			w.err = err
 		}
 	}
+}
+
+// needsSpace reports whether a write of r may allocate blocks.
+func (im *image) needsSpace(r layout.Range) bool {
+	hasBlock := func(s layout.State) bool { return s == layout.Written || s == layout.Unwritten }
+	fileBlocks := layout.Range{Len: im.size()}.Align(im.c.fs.BlockSize())
+	return r.End() > fileBlocks.End() || !im.currentLayout().Is(r, hasBlock)
 }
 
 // saveBatch saves all that a batch may change. A write whose range could not be saved is emptied, and fails when the batch

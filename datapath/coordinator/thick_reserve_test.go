@@ -13,6 +13,7 @@ import (
 
 	"lunar/datapath/coordinator"
 	"lunar/datapath/device/loopdev"
+	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
 	"lunar/internal/eventually"
 )
@@ -92,6 +93,47 @@ func TestReserveServesOnlyItsThickImage(t *testing.T) {
 			v.wantSnapshot(t, "older", old)
 		})
 	}
+}
+
+// The refused changes allocate outside the batches of first writes, most of them through the page cache.
+func TestOtherAllocationsRespectTheFloor(t *testing.T) {
+	const size, block = 400 * mib, 4096
+	v := newChainVolume(t)
+	v.nextTerm(t, protectThick)
+	v.unit.Store(block)
+	v.filledImage(t, pattern(32*mib, 1))
+	v.markThick(t, "a")
+	v.takeSnapshot(t, "s", "a")
+	v.closedImage(t, "origin", mib, 2)
+	must(t, v.Clone(ctx, v.meta(), "origin", "clone"))
+	must(t, v.Create(ctx, v.meta(), "thin", protocol.CreateOptions{Size: size}))
+	must(t, v.Create(ctx, v.meta(), "odd", protocol.CreateOptions{Size: mib + 512}))
+	thin, odd, clone := v.attach(t, "thin"), v.attach(t, "odd"), v.attach(t, "clone")
+	small, sector := pattern(10, 3), aligned(pattern(512, 4))
+	must(t, v.Create(ctx, v.meta(), "tail", protocol.CreateOptions{}))
+	tail := v.attach(t, "tail")
+	must(t, v.WriteBytes(ctx, tail.call, small, 0))
+	large := protocol.CreateOptions{Size: (v.freeBytes(t) - 24*mib) &^ (mib - 1), Thick: true}
+	must(t, v.Create(ctx, v.meta(), "large", large))
+	var filled atomic.Int64
+	v.keepFilling(t, &filled)()
+
+	for name, change := range map[string]func() error{
+		"an append":              func() error { return v.WriteBytes(ctx, thin.call, pattern(mib, 5), size) },
+		"bytes in a hole":        func() error { return v.WriteBytes(ctx, thin.call, small, size-mib+1) },
+		"a sector in a hole":     func() error { return v.Write(ctx, thin.call, sector, size-2*mib, false) },
+		"the partial last block": func() error { return v.Write(ctx, odd.call, sector, mib, false) },
+		"UNMAP of a shared part": func() error { return v.Unmap(ctx, clone.call, []layout.Range{{Len: 512}}) },
+		"a new thick image": func() error {
+			return v.Create(ctx, v.meta(), "new", protocol.CreateOptions{Size: mib, Thick: true})
+		},
+	} {
+		if err := change(); !errors.Is(err, coordinator.ErrNoSpace) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	must(t, v.WriteBytes(ctx, thin.call, small, 1)) // these blocks exist
+	must(t, v.WriteBytes(ctx, tail.call, small, int64(len(small))))
 }
 
 func TestShortageSparesAnUnverifiedSnapshot(t *testing.T) {

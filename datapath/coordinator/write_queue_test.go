@@ -13,9 +13,13 @@ func queuedWrites(count, size int) (writes []*mappingWrite) {
 	return writes
 }
 
+// unsaved is the only range that the tests' chain needs.
+var unsaved = layout.Range{Off: 1 << 30, Len: 4096}
+
 func TestCommitWaitsOnlyForFewSmallWrites(t *testing.T) {
 	const block = 4096
 	filling := &mappingWrite{P: make([]byte, block), held: layout.Range{Len: maxGatheredBytes}}
+	saving := []*mappingWrite{{P: make([]byte, block), Off: unsaved.Off}}
 	for name, c := range map[string]struct {
 		written, next []*mappingWrite
 		waits         bool
@@ -26,10 +30,12 @@ func TestCommitWaitsOnlyForFewSmallWrites(t *testing.T) {
 		"most bytes":          {queuedWrites(1, block), queuedWrites(1, maxGatheredBytes-block), true},
 		"too many bytes":      {queuedWrites(1, block), queuedWrites(1, maxGatheredBytes), false},
 		"a large unit":        {queuedWrites(1, block), []*mappingWrite{filling}, false},
+		"a save is next":      {queuedWrites(1, block), saving, false},
+		"a save is done":      {saving, queuedWrites(1, block), true},
 		"commit for a change": {queuedWrites(1, 0), queuedWrites(1, block), false},
 	} {
 		q := &writeQueue{next: c.next}
-		if _, commit := q.advance(writeBatch{writes: c.written}); commit == c.waits {
+		if _, commit := q.advance(writeBatch{writes: c.written}, unsaved.Overlaps); commit == c.waits {
 			t.Errorf("%s: commit is %v", name, commit)
 		}
 	}
@@ -40,7 +46,7 @@ func TestSteadyWritesDoNotPostponeACommitForever(t *testing.T) {
 	q := &writeQueue{committing: true}
 	for batch := 1; batch <= 2*maxGatheredBatches; batch++ {
 		q.next = queuedWrites(1, 4096)
-		_, commit := q.advance(writeBatch{writes: queuedWrites(1, 4096)})
+		_, commit := q.advance(writeBatch{writes: queuedWrites(1, 4096)}, unsaved.Overlaps)
 		want := 0
 		if batch%maxGatheredBatches == 0 {
 			want = maxGatheredBatches

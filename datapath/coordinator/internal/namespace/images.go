@@ -95,7 +95,10 @@ func (ns *Namespace) Create(ctx context.Context, m protocol.Meta, p string, o pr
 		}
 	}()
 	shape := func(f *os.File) error {
-		err := ns.fs.Provision(f, o, func() error { return ns.term.CheckActive(ctx) })
+		err := ns.reserve.CheckNewImage(o)
+		if err == nil {
+			err = ns.fs.Provision(f, o, func() error { return ns.term.CheckActive(ctx) })
+		}
 		ns.vol.NamesMu.Lock()
 		locked = true
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
+	"lunar/datapath/protocol"
 )
 
 // An image that is marked thick stays wholly allocated when it is grown or reverted.
@@ -37,6 +38,17 @@ func (r *Reserve) AllocateGrowth(f *os.File, from, to int64) (err error) {
 	r.fs.Allocate(func() { err = filesystem.Preallocate(f, layout.Range{Off: from, Len: to - from}) })
 	if err != nil {
 		return errors.Join(err, f.Truncate(from))
+	}
+	return nil
+}
+
+// CheckNewImage returns ErrNoSpace if a new image would allocate a part of the floor (FloorIsTheirs).
+func (r *Reserve) CheckNewImage(o protocol.CreateOptions) error {
+	if r.size.Load() == 0 || !o.Thick && !o.Eager {
+		return nil
+	}
+	if free := r.UnreservedBytes(); free < o.Size {
+		return fmt.Errorf("%w: a thick image needs all %d bytes, and %d are free", filesystem.ErrNoSpace, o.Size, free)
 	}
 	return nil
 }
