@@ -14,8 +14,8 @@ const (
 	taskEnding                       // has its result, and waits for its pieces at the backend
 )
 
-// stepFunc does one bounded step of a long command: it issues one backend call, with c.ioDone, and
-// returns true; or it sets the command's result and returns false.
+// stepFunc does one bounded step of a long command: it issues one backend call, with c.ioDone, or
+// several that end as one (unmapGroup), and returns true; or it sets the command's result and returns false.
 type stepFunc func(c *Command) bool
 
 // task is the device server's state of a Command. The closures are made once per Command.

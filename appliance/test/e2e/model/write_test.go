@@ -53,7 +53,8 @@ func (w *worker) writeWith(n *node, im *image, s sectorRange, fua bool) error {
 	return w.changeBy(n, im, what, s.first, sectorsOf(data), writeCommand(s, data, fua))
 }
 
-// unmap names its sectors in two descriptors, out of order, so that the target unmaps two ranges at once.
+// unmap names its sectors in two descriptors, out of order, so that the SCSI layer has two ranges in flight. The
+// ranges touch, so the volume unmaps one after the other, and they do not share a commit.
 func (w *worker) unmap(n *node, im *image, s sectorRange) error {
 	half := w.random.IntN(s.count) / blockSectors * blockSectors
 	c := unmapCommand(sectorRange{s.first + half, s.count - half}, sectorRange{s.first, half})
@@ -264,10 +265,10 @@ func (w *worker) writeBytes() error {
 	})
 }
 
-// copyBetweenFiles shares a MiB through a node's /ClusterStorage, and copies the few sectors that follow it.
+// copyBetweenFiles copies a MiB and a few sectors, which takes two steps, through a node's /ClusterStorage.
 func (w *worker) copyBetweenFiles() error {
 	n, source, im := w.node(), oneOf(w.random, w.images()), w.image()
-	count := mibSectors + w.random.IntN(2*blockSectors)
+	count := mibSectors + 1 + w.random.IntN(2*blockSectors-1)
 	place := func(im *image) sectorRange {
 		return sectorRange{mibSectors + w.random.IntN(im.all().count-mibSectors-count)/blockSectors*blockSectors, count}
 	}
@@ -275,7 +276,6 @@ func (w *worker) copyBetweenFiles() error {
 	copyClaimed := func() error {
 		what := fmt.Sprintf("copy from sector %d of the file %s on %s", from.first, source.name, n.Name)
 		entry := im.begin(what, to.first, source.contents(from))
-		entry.inheritUnflushed(source.disk, from.first)
 		entry.cacheable, entry.byFile = true, true
 		if err := w.carryOut(entry, func() error { return w.copyFile(n, source, from, im, to) }); err != nil {
 			return err
