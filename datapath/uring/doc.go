@@ -24,7 +24,7 @@
 //
 // If GOMAXPROCS exceeds the number of rings, a busy ring keeps its P while it waits for the kernel,
 // which saves a scheduler hand-over per batch. Leave enough Ps for the rest of the program. A ring
-// with few operations in flight, whose waits end within Options.Spin, busy-waits for them.
+// with few operations in flight, whose waits are short on average, busy-waits for up to Options.Spin.
 //
 // # Bounds
 //

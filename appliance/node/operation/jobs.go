@@ -114,7 +114,7 @@ func (l *JobList) bind(ctx context.Context, job *Job) context.Context {
 	return memory.WithWaitObserver(ctx, func() func() { return l.beginMemoryWait(job) })
 }
 
-// ShowMemoryWaits is for work that has no job yet. It returns a context in which each wait for memory is listed as one.
+// ShowMemoryWaits is for work that has no job yet. It returns a context that lists each wait for memory as a job.
 func (l *JobList) ShowMemoryWaits(ctx context.Context, kind, object string) context.Context {
 	return memory.WithWaitObserver(ctx, func() func() {
 		job := l.Begin(kind, object, 0)

@@ -45,7 +45,7 @@ type activeBackup struct {
 	address string // of the TLS listener, or ""
 	keys    *api.BackupKeys
 
-	releaseLists func() // the memory of the images' lists; nil until they are complete
+	releaseLists func() // releases the memory of the images' lists; nil until they are complete
 
 	servers []*backupServer
 	renewed atomic.Int64 // time of the last lease renewal, in Unix nanoseconds

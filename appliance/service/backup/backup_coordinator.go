@@ -108,7 +108,7 @@ func (svc *Service) callCoordinator(
 }
 
 // mayConcernBase reports whether a coordinator that gives no reason may have failed because of the base. It sends
-// api.Failed for corrupt metadata and for the end of its term, but the route has outwaited the latter.
+// api.Failed for corrupt metadata and for the end of its term, but the route waits for the next term in that case.
 func mayConcernBase(ctx context.Context, err error) bool {
 	if err == nil || ctx.Err() != nil || errors.As(err, new(*peers.NoAnswerError)) {
 		return false

@@ -68,7 +68,7 @@ func (b *activeBackup) open(ctx context.Context) error {
 	return err
 }
 
-// prepareExports has a snapshot and a base for each image. It keeps no list unless r has room for all of them.
+// prepareExports takes a snapshot and a base for each image. It keeps no list unless r has room for all of them.
 func (b *activeBackup) prepareExports(
 	ctx context.Context, served, bases []protocol.Snapshot, r *memory.Reservation,
 ) (err error) {

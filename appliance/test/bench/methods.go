@@ -107,7 +107,7 @@ func (r rowRun) afterFill(ctx context.Context) (Sample, error) {
 	return r.settled(ctx)
 }
 
-// takeSnapshot gives a peer's file a reflink copy instead. Lunard's snapshots are named s1, s2 and so on.
+// takeSnapshot takes lunard's next snapshot, named s1, s2 and so on. A peer's file gets a reflink copy instead.
 func (r rowRun) takeSnapshot(ctx context.Context) error {
 	t := r.target
 	if t.node == nil {

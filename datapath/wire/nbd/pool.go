@@ -23,7 +23,7 @@ const (
 type poolBuffer struct {
 	whole []byte
 	class int
-	leave func() // the window; nil without one
+	leave func() // releases the buffer's part of the pool's window; nil without a window
 }
 
 // bufferPool allocates aligned buffers within a budget of bytes.

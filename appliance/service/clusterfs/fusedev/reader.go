@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The kernel has one queue of requests, and would wake every lane that watched it. So only the first lane watches the
-// device. A lane that has enough to do passes the reading on to a lane that has less. A light load therefore stays on
-// one lane, and no other thread is woken for it.
+// The kernel has one queue of requests, and would wake every lane that watched it. So only the first of Options.Lanes
+// watches the device. A lane that has enough to do passes the reading on to a lane that has less. A light load
+// therefore stays on one lane, and no other thread is woken for it.
 const (
 	// minCost is the least that a transfer adds to its lane's load.
 	minCost = 64 << 10

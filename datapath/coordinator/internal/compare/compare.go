@@ -120,7 +120,7 @@ func (cr *Comparer) compareVersions(ctx context.Context, order comparison) (m Sn
 	err = cr.withMemory(ctx, func(r *memory.Reservation) (err error) {
 		order.memory = r
 		m, err = cr.comparePasses(ctx, order)
-		if errors.Is(err, ErrUnusableBase) && filesystem.IsReadError(err) { // it may pass, and a full copy costs more
+		if errors.Is(err, ErrUnusableBase) && filesystem.IsReadError(err) { // a retry is cheaper than a full copy
 			m, err = cr.comparePasses(ctx, order)
 		}
 		return err

@@ -154,7 +154,7 @@ func (d *Job) eachAllocated(r layout.Range, step int64, fn func(part layout.Rang
 }
 
 func (d *Job) improveWindow(ctx context.Context, w layout.Range) error {
-	// The blocks that an unfinished snapshot still lacks look unshared. One may be taken between two windows.
+	// The blocks that an unfinished snapshot still lacks look unshared. A snapshot may begin between two windows.
 	if err := d.a.clones.FinishAll(ctx, d.im.ID()); err != nil {
 		return err
 	}
