@@ -27,7 +27,7 @@ export function show(main, signal) {
     refill(body, volumes.length ? h('div', { class: 'cards' }, volumes.map((v) => card(v, nodes, signal)))
       : h('p', { class: 'empty' }, 'There are no volumes yet. ', admin() && 'Create a volume on a free disk below.'),
       backups.length > 0 && section('Backups in progress', null, table('Backups', ['Volume', 'Node', 'Snapshot', 'Started', 'Deadline', 'Read', ''], backups.map((b) => backupRow(b)))),
-      jobs.length > 0 && section('Running tasks', null, table('Running tasks', ['Task', 'Object', 'Since', 'Done'], jobs.map((j) => [j.kind, j.object, when(j.since), j.total ? h('span', { class: 'progress' }, bar(j.done || 0, j.total, '', { neutral: true }), ` ${Math.round(((j.done || 0) / j.total) * 100)} %`) : '–']))));
+      jobs.length > 0 && section('Running tasks', null, table('Running tasks', ['Task', 'Object', 'Since', 'Done'], jobs.map((j) => [j.kind, j.object, when(j.since), j.waitsFor ? `Waits for ${j.waitsFor}` : j.total ? h('span', { class: 'progress' }, bar(j.done || 0, j.total, '', { neutral: true }), ` ${Math.round(((j.done || 0) / j.total) * 100)} %`) : '–']))));
   }, (e) => { if (e) fill(notes, problem(e)); });
 }
 
