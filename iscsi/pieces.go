@@ -24,7 +24,8 @@ func (c *conn) addPieceBuffers(t *task) {
 	if !t.cmd.MayPipeline() {
 		return
 	}
-	all := append(t.pieceBuffers[:0], t.buf)
+	all := t.pieceBuffers[:0]
+	all = append(all, t.buf)
 	for len(all) < scsi.MaxPieceBuffers && len(all)*t.bufLen < t.total {
 		if c.bufferBytes+t.bufLen > c.opts().ConnectionBytes/2 || !c.withinShare(t.bufLen) {
 			break

@@ -42,11 +42,12 @@ func (w *BufferWindow) Acquire(ctx context.Context, n int64) (release func(), er
 	defer b.mu.Unlock()
 	var own, borrowed int64
 	err = b.await(ctx, func() bool {
-		if w.own == 0 || w.own+n <= OwnBuffers {
+		switch {
+		case w.own == 0 || w.own+n <= OwnBuffers:
 			own = n
-		} else if w.mayBorrow(HeapFactor * n) {
+		case w.mayBorrow(HeapFactor * n):
 			borrowed = HeapFactor * n
-		} else {
+		default:
 			w.shortages.Add(1)
 		}
 		return own+borrowed > 0

@@ -196,15 +196,18 @@ const memoryWaitLimit = 6 * time.Hour
 // repeat its hooks and its snapshot, and the next failure would leave the image out.
 func keepMemory(ctx context.Context, build func(*memory.Reservation) error) (release func(), err error) {
 	deadline := time.Now().Add(memoryWaitLimit)
-	for first := true; ; first = false {
-		release, err = memory.Jobs().KeepWithin(ctx, time.Until(deadline), build)
-		if ctx.Err() != nil || api.ReasonOf(operation.APIError(err)) != api.MemoryBusy || time.Until(deadline) <= 0 {
-			return release, err
-		}
-		if first { // a comparison has given up, perhaps on another node
-			defer memory.ReportWait(ctx)()
-		}
+	mayRetry := func() bool {
+		return ctx.Err() == nil && api.ReasonOf(operation.APIError(err)) == api.MemoryBusy && time.Until(deadline) > 0
 	}
+	release, err = memory.Jobs().KeepWithin(ctx, memoryWaitLimit, build)
+	if !mayRetry() {
+		return release, err
+	}
+	defer memory.ReportWait(ctx)() // a comparison has given up, perhaps on another node
+	for mayRetry() {
+		release, err = memory.Jobs().KeepWithin(ctx, time.Until(deadline), build)
+	}
+	return release, err
 }
 
 // mapSource gives source its lists, if kept has room for them. It drops the source's base if that is unusable.

@@ -160,7 +160,10 @@ func (f *targetSet) start(ctx context.Context, name string) (*Target, error) {
 			return nil, err
 		}
 	}
-	return t, t.pause()
+	if err := t.pause(); err != nil {
+		return nil, err
+	}
+	return t, nil
 }
 
 func (f *targetSet) startTarget(ctx context.Context, t *Target) (err error) {

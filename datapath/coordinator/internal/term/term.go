@@ -157,7 +157,7 @@ func (t *Term) CheckActive(ctx context.Context) error {
 // Bound returns a context that also ends with the term, with the cause ErrEnded. The caller calls cancel.
 func (t *Term) Bound(ctx context.Context) (_ context.Context, cancel context.CancelCauseFunc) {
 	inTerm, end := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(t.Ctx, func() { end(ErrEnded) }) //nolint:contextcheck // a second cause for the end of ctx
+	stop := context.AfterFunc(t.Ctx, func() { end(ErrEnded) })
 	return inTerm, func(cause error) {
 		stop()
 		end(cause)
