@@ -141,8 +141,11 @@ func TestComparisonConfirmsHoles(t *testing.T) {
 		file, windows := coordinator.FileRef{Path: name, ID: v.idOf(t, name)}, 0
 		v.at("extents visited", func() {
 			windows++
-			if windows == 2 { // the base is read second
+			switch windows { // the base is read second
+			case 2:
 				im.write(t, pattern(4096, 1), off)
+			case 4: // a comparison is tried twice
+				im.write(t, pattern(4096, 1), 6*mib)
 			}
 		})
 		if _, err := v.Parts().Comparer.Compare(ctx, file, file); !errors.Is(err, unix.EIO) {
