@@ -17,6 +17,10 @@ const (
 
 	minBudget = 160 << 20       // on any machine
 	maxWait   = 4 * time.Minute // for all waits of a call; a backup's comparison may be idle for 5 minutes
+
+	// Calls of Keep share this part of a budget. A step that is alone may add a whole budget, and with two budgets
+	// the node would have no memory left.
+	keptDivisor = 2
 )
 
 // ErrBusy means that other work has kept the memory for the whole wait. The caller may try again.
@@ -42,8 +46,8 @@ func ReportWait(ctx context.Context) (end func()) {
 
 // Budget bounds the sum of the memory that concurrent work uses. It has three kinds of users:
 //
-//   - Keep is for what a job holds until it ends, which may take days. It waits only while other calls of Keep fill the
-//     budget. It has no queue, since a waiter would hold up the jobs that fit for that long.
+//   - Keep is for what a job holds until it ends, which may take days. It waits only while other calls of Keep fill
+//     their half of the budget. It has no queue, since a waiter would hold up the jobs that fit for that long.
 //   - Run is for a step that ends by itself. It takes what Keep leaves, and waits only for other calls of Run. Waiters
 //     are served in order, and only a step that already holds memory may pass them.
 //   - A BufferWindow borrows what both leave, for one request at a time. It waits only for its own requests.
@@ -111,7 +115,9 @@ func (b *Budget) Run(ctx context.Context, work func(*Reservation) error) error {
 }
 
 // Keep is like Run, but after a success the size of the last Grow stays reserved until release is called. build may
-// call Run. The job must not call Keep again before it has called release.
+// call Run. The job must not call Keep again before it has called release. Keep waits only for the size that has
+// failed, since other jobs may prevent a larger one for days. The time limit bounds the calls instead: a repeated call
+// that fails counts as a wait.
 func (b *Budget) Keep(ctx context.Context, build func(*Reservation) error) (release func(), err error) {
 	return b.KeepWithin(ctx, maxWait, build)
 }
@@ -141,15 +147,21 @@ type Reservation struct {
 func (r *Reservation) isStep() bool { return r.sum == &r.budget.steps }
 
 func (r *Reservation) repeat(ctx context.Context, waitLeft time.Duration, work func(*Reservation) error) error {
-	for {
+	for first := true; ; first = false {
 		r.needed = 0
+		began := time.Now()
 		err := work(r)
 		wanted := r.wanted
 		if err == nil || wanted == 0 {
 			return err
 		}
 		r.Shrink(0)
-		began := time.Now()
+		if !first && !r.isStep() {
+			if waitLeft -= time.Since(began); waitLeft <= 0 {
+				return ErrBusy
+			}
+		}
+		began = time.Now()
 		if err := r.awaitTurn(ctx, wanted, waitLeft); err != nil {
 			return err
 		}
@@ -177,9 +189,9 @@ func (r *Reservation) awaitTurn(ctx context.Context, n int64, limit time.Duratio
 // take raises the reservation to n bytes if they fit, or if it has nobody to wait for. The caller holds mu.
 func (r *Reservation) take(n int64) bool {
 	b := r.budget
-	room := b.size - b.kept
+	room := b.size/keptDivisor - b.kept
 	if r.isStep() {
-		room -= b.steps
+		room = b.size - b.kept - b.steps
 	}
 	if n-r.held > room && *r.sum > r.held {
 		return false
@@ -199,7 +211,10 @@ func (r *Reservation) Grow(n int64) error {
 	r.budget.mu.Lock()
 	defer r.budget.mu.Unlock()
 	if mustQueue := r.isStep() && r.held == 0 && len(r.budget.waiting) > 0; mustQueue || !r.take(n) {
-		r.wanted = max(n, min(2*r.held, r.budget.size))
+		r.wanted = n
+		if r.isStep() {
+			r.wanted = max(n, min(2*r.held, r.budget.size))
+		}
 		return errRestart
 	}
 	return nil

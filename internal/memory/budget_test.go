@@ -230,10 +230,10 @@ func TestWaiterThatGivesUpLetsTheNextGo(t *testing.T) {
 	})
 }
 
-func TestJobsKeepTheWholeBudgetInTurn(t *testing.T) {
+func TestJobsKeepHalfOfTheBudgetInTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget(testBudget)
-		first, err := keep(t.Context(), b, testBudget/2)
+		first, err := keep(t.Context(), b, testBudget/4)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -248,7 +248,7 @@ func TestJobsKeepTheWholeBudgetInTurn(t *testing.T) {
 			large <- err
 		}()
 		synctest.Wait() // it holds up no job that fits
-		limittest.Max(t, int64(testBudget/2), ErrBusy.Error(), func(n int64) error {
+		limittest.Max(t, int64(testBudget/4), ErrBusy.Error(), func(n int64) error {
 			release, err := keep(t.Context(), b, n)
 			if err == nil {
 				release()
@@ -262,6 +262,56 @@ func TestJobsKeepTheWholeBudgetInTurn(t *testing.T) {
 		first()
 		if err := <-large; err != nil {
 			t.Error(err)
+		}
+		wantAllFree(t, b)
+	})
+}
+
+func TestRestartedJobWaitsOnlyForWhatItNeeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(2 * testBudget)
+		lasting, err := keep(t.Context(), b, 2*Unreserved)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer lasting()
+		brief, err := keep(t.Context(), b, 5*Unreserved)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.AfterFunc(time.Minute, brief)
+		release, err := b.Keep(t.Context(), func(r *Reservation) error {
+			if err := r.Grow(9 * Unreserved); err != nil {
+				return err
+			}
+			return r.Grow(10 * Unreserved)
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		release()
+	})
+}
+
+// Another job is in the way of each call, and has ended when the wait begins.
+func TestRestartsOfAJobCountAsWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const callTime, want = maxWait / 4, 5
+		b, calls := NewBudget(4*testBudget), int64(0)
+		_, err := b.Keep(t.Context(), func(r *Reservation) error {
+			if calls++; calls > want {
+				return nil
+			}
+			time.Sleep(callTime)
+			other, err := keep(t.Context(), b, b.size/keptDivisor-r.held)
+			if err != nil {
+				return err
+			}
+			defer other()
+			return r.Grow((1 + calls) * Unreserved)
+		})
+		if !errors.Is(err, ErrBusy) || calls != want {
+			t.Errorf("%d calls: %v", calls, err)
 		}
 		wantAllFree(t, b)
 	})
