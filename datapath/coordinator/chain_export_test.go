@@ -47,11 +47,16 @@ func RefersToView(t *protocol.Transfer) bool {
 }
 
 // IsSavingAhead reports whether a window ahead of a sequential writer is being saved.
-func (c *Coordinator) IsSavingAhead(call protocol.Call) bool {
+func (c *Coordinator) IsSavingAhead(call protocol.Call) bool { return c.WatchSavingAhead(call)() }
+
+// WatchSavingAhead returns an IsSavingAhead that also works after the image has been closed.
+func (c *Coordinator) WatchSavingAhead(call protocol.Call) func() bool {
 	a := &c.images.find(call.Image).saver.ahead
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.running > 0
+	return func() bool {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		return a.running > 0
+	}
 }
 
 // CountLayerCommits counts the commits that the UNMAPs of an idle image share, and makes those wait for each other

@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"errors"
 	"sync"
 
 	"lunar/datapath/coordinator/internal/chain"
@@ -78,7 +79,7 @@ func (sv *chainSaver) saveWindow(w *chain.Writer, r layout.Range) {
 		sv.grantAllSaved(r)
 		return nil
 	})
-	if err != nil && c.term.Ctx.Err() == nil {
+	if err != nil && c.term.Ctx.Err() == nil && !errors.Is(err, ErrNotFound) { // that is a closed image
 		c.opts.Log.Warn("cannot save ahead of sequential writes; each write now saves its own old data",
 			"image", sv.im.name(), "err", err)
 	}

@@ -3,12 +3,14 @@ package coordinator_test
 import (
 	"bytes"
 	"fmt"
+	"log/slog"
 	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 
+	"lunar/datapath/coordinator"
 	"lunar/datapath/device/faultdisk"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
@@ -165,6 +167,25 @@ func TestChainSaveAheadMeetsABadSector(t *testing.T) {
 	v.wantSnapshot(t, "s", old)
 	v.takeSnapshot(t, "next", "a")
 	a.holdFirstWindow(t, old)() // a new layer is saved ahead again
+}
+
+func TestClosingDuringASaveAheadLogsNoWarning(t *testing.T) {
+	t.Parallel()
+	log, err := os.Create(t.TempDir() + "/log")
+	must(t, err)
+	defer log.Close()
+	v := newChainVolume(t)
+	v.nextTerm(t, func(o *coordinator.Options) { o.Log = slog.New(slog.NewTextHandler(log, nil)) })
+	a := v.filledImage(t, pattern(streamedSize, 1))
+	v.takeSnapshot(t, "s", "a")
+	release := a.holdFirstWindow(t, pattern(streamedSize, 2))
+	isSaving := v.WatchSavingAhead(a.call)
+	v.detach(t, a)
+	release()
+	eventually.True(t, "the end of the save ahead", func() bool { return !isSaving() })
+	if text, err := os.ReadFile(log.Name()); err != nil || bytes.Contains(text, []byte("cannot save ahead")) {
+		t.Errorf("the log has %q: %v", text, err)
+	}
 }
 
 // The power fails at each write and flush of a save ahead, and of the writes that rely on it.

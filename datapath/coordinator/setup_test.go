@@ -89,7 +89,9 @@ func newEngine(t testing.TB, o uring.Options) *uring.Engine {
 // mountWith mounts a volume as a node does: with an engine.
 func mountWith(t testing.TB, d *device.Device, o coordinator.Options) *volume {
 	t.Helper()
-	o.Log = slog.New(slog.DiscardHandler)
+	if o.Log == nil {
+		o.Log = slog.New(slog.DiscardHandler)
+	}
 	if o.Engine == nil {
 		o.Engine = newEngine(t, uring.Options{})
 	}
