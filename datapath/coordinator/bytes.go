@@ -30,11 +30,17 @@ func (c *Coordinator) WriteBytes(ctx context.Context, call protocol.Call, p []by
 // writeUnaligned implements WriteBytes. An open image never shrinks, so a range that lies inside it
 // now still does when the change runs.
 func (im *image) writeUnaligned(ctx context.Context, r layout.Range, p []byte) error {
+	wait := waitOf(ctx)
+	if inside := r.Align(im.c.fs.BlockSize()).Intersect(layout.Range{Len: im.size()}); inside.Len > 0 {
+		if err := im.forgetting.describeForgotten(ctx, wait, inside); err != nil {
+			return err
+		}
+	}
 	op := &protocol.Op{Range: im.pageRange(im.rangeToHold(r))}
 	if r.End() > im.size() {
 		op.Range, op.Resizes = im.tailRange(r.Off), true
 	}
-	return im.runInTime(ctx, waitOf(ctx), op, func() (effect.Kind, error) {
+	return im.runInTime(ctx, wait, op, func() (effect.Kind, error) {
 		if fills := !op.Resizes && op.Range != im.pageRange(r); fills {
 			return im.writePartialBlocks(p, r, op.Range, true)
 		}

@@ -65,8 +65,12 @@ func (c *Coordinator) compareAndWrite(
 			return errPartlyWritten
 		}
 		t.Decided = false
+		wait := waitOf(ctx).shortenedFor(remote)
+		if err := im.forgetting.describeForgotten(ctx, wait, r); err != nil {
+			return err
+		}
 		around, held := im.pageRange(r), im.pageRange(im.rangeToHold(r))
-		return im.changeInTime(ctx, remote, held, func() (effect.Kind, error) {
+		return im.runInTime(ctx, wait, &protocol.Op{Range: held}, func() (effect.Kind, error) {
 			at, did, err := im.compareAndWrite(t, expect, data, r, held, fua)
 			miscompare = at
 			im.kept.keep(around)

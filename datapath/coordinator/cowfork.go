@@ -57,12 +57,18 @@ func (f *cowFork) recordFailure(r layout.Range) {
 	}
 }
 
-// writeBuffered is filesystem.WriteBuffered, which uses spare blocks up as any write does.
-func (im *image) writeBuffered(p []byte, off int64) (err error) {
+// writeBuffered is writeBufferedIgnoringFloor for a write that must leave the floor of the thick images.
+func (im *image) writeBuffered(p []byte, off int64) error {
 	blocks := layout.Range{Off: off, Len: int64(len(p))}.Align(im.c.fs.BlockSize())
 	if err := im.c.reserve.CheckFloor(im.id); err != nil && im.needsSpace(blocks) {
 		return err
 	}
+	return im.writeBufferedIgnoringFloor(p, off)
+}
+
+// writeBufferedIgnoringFloor is filesystem.WriteBuffered, which uses spare blocks up as any write does.
+func (im *image) writeBufferedIgnoringFloor(p []byte, off int64) (err error) {
+	blocks := layout.Range{Off: off, Len: int64(len(p))}.Align(im.c.fs.BlockSize())
 	if err := im.preserveForWrite(blocks); err != nil {
 		return err
 	}

@@ -123,7 +123,6 @@ func TestOtherAllocationsRespectTheFloor(t *testing.T) {
 		"bytes in a hole":        func() error { return v.WriteBytes(ctx, thin.call, small, size-mib+1) },
 		"a sector in a hole":     func() error { return v.Write(ctx, thin.call, sector, size-2*mib, false) },
 		"the partial last block": func() error { return v.Write(ctx, odd.call, sector, mib, false) },
-		"UNMAP of a shared part": func() error { return v.Unmap(ctx, clone.call, []layout.Range{{Len: 512}}) },
 		"a new thick image": func() error {
 			return v.Create(ctx, v.meta(), "new", protocol.CreateOptions{Size: mib, Thick: true})
 		},
@@ -134,6 +133,27 @@ func TestOtherAllocationsRespectTheFloor(t *testing.T) {
 	}
 	must(t, v.WriteBytes(ctx, thin.call, small, 1)) // these blocks exist
 	must(t, v.WriteBytes(ctx, tail.call, small, int64(len(small))))
+
+	must(t, v.Unmap(ctx, clone.call, []layout.Range{{Len: 512}})) // a part of a shared block
+	wantBytes(t, "the clone", clone.read(t, 0, block), append(make([]byte, 512), pattern(mib, 2)[512:block]...))
+
+	v.ForgetLayout(thin.call, layout.Range{Len: mib})
+	must(t, v.WriteBytes(ctx, thin.call, small, 1))
+	v.ForgetLayout(tail.call, layout.Range{Len: mib})
+	must(t, v.WriteBytes(ctx, tail.call, small, 2*int64(len(small))))
+	present := thin.read(t, 0, 512)
+	v.ForgetLayout(thin.call, layout.Range{Len: mib})
+	if at, err := v.CompareAndWrite(ctx, thin.call, present, sector, 0, false); at >= 0 || err != nil {
+		t.Errorf("COMPARE AND WRITE in a forgotten region: %d, %v", at, err)
+	}
+
+	var deleted atomic.Bool
+	v.OnStep(func(step string) {
+		if step == "no space for a new image" && !deleted.Swap(true) { // as if XFS freed its blocks only now
+			must(t, v.Delete(ctx, v.meta(), "large"))
+		}
+	})
+	must(t, v.Create(ctx, v.meta(), "again", protocol.CreateOptions{Size: large.Size / 2, Thick: true}))
 }
 
 func TestShortageSparesAnUnverifiedSnapshot(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/node/swap"
 	"lunar/appliance/service/images"
+	"lunar/datapath/filesystem"
 	"lunar/datapath/layout"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
@@ -19,9 +20,6 @@ import (
 
 const (
 	checkpointInterval = 2 * time.Second
-	// A destination that seems full is asked again, since deleted files are freed in the background.
-	fullTries = 10
-	fullPause = 300 * time.Millisecond
 	// A piece for which the node has no buffer or no room in a queue is tried again.
 	busyTries = 500
 	busyPause = 10 * time.Millisecond
@@ -170,22 +168,24 @@ func (c *rangeCopier) Flush() error {
 // room returns the bytes that the destination has free beyond its reserve, and ends the move if that is too little.
 func (c *rangeCopier) room(ctx context.Context, needed int64) (int64, error) {
 	a := c.attempt
-	for tries := 1; ; tries++ {
+	var free, reserve, room int64
+	enough, err := filesystem.AwaitFreeSpace(ctx, func() (bool, error) {
 		underWay := max(maxInFlight, c.unwritten.Load())
 		space, err := a.to.io.Space(ctx)
 		if err != nil {
-			return 0, err
+			return false, err
 		}
-		reserve := images.Reserve(space.Size)
-		if free := space.Free - reserve - underWay; free >= needed {
-			return free, nil
-		}
-		if tries == fullTries {
-			return 0, fatal("volume %s is full: it has %s free, and reserves %s for its own images",
-				a.to.volume.Name(), api.RoundSize(space.Free), api.RoundSize(reserve))
-		}
-		if err := clock.Sleep(ctx, fullPause); err != nil {
-			return 0, err
-		}
+		free = space.Free
+		reserve = images.Reserve(space.Size)
+		room = free - reserve - underWay
+		return room >= needed, nil
+	})
+	if err != nil {
+		return 0, err
 	}
+	if !enough {
+		return 0, fatal("volume %s is full: it has %s free, and reserves %s for its own images",
+			a.to.volume.Name(), api.RoundSize(free), api.RoundSize(reserve))
+	}
+	return room, nil
 }

@@ -95,7 +95,7 @@ func (ns *Namespace) Create(ctx context.Context, m protocol.Meta, p string, o pr
 		}
 	}()
 	shape := func(f *os.File) error {
-		err := ns.reserve.CheckNewImage(o)
+		err := ns.reserve.CheckNewImage(ctx, o)
 		if err == nil {
 			err = ns.fs.Provision(f, o, func() error { return ns.term.CheckActive(ctx) })
 		}

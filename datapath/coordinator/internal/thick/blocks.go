@@ -1,6 +1,7 @@
 package thick
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -42,15 +43,24 @@ func (r *Reserve) AllocateGrowth(f *os.File, from, to int64) (err error) {
 	return nil
 }
 
-// CheckNewImage returns ErrNoSpace if a new image would allocate a part of the floor (FloorIsTheirs).
-func (r *Reserve) CheckNewImage(o protocol.CreateOptions) error {
+// CheckNewImage returns ErrNoSpace if a new image would allocate a part of the floor (FloorIsTheirs). It may wait for
+// seconds, so the caller does not hold NamesMu.
+func (r *Reserve) CheckNewImage(ctx context.Context, o protocol.CreateOptions) error {
 	if r.size.Load() == 0 || !o.Thick && !o.Eager {
 		return nil
 	}
-	if free := r.UnreservedBytes(); free < o.Size {
-		return fmt.Errorf("%w: a thick image needs all %d bytes, and %d are free", filesystem.ErrNoSpace, o.Size, free)
+	var free int64
+	enough, err := filesystem.AwaitFreeSpace(ctx, func() (bool, error) {
+		if free = r.UnreservedBytes(); free >= o.Size {
+			return true, nil
+		}
+		r.fs.CrashPoint("no space for a new image")
+		return false, r.term.CheckActive(ctx)
+	})
+	if enough || err != nil {
+		return err
 	}
-	return nil
+	return fmt.Errorf("%w: a thick image needs all %d bytes, and %d are free", filesystem.ErrNoSpace, o.Size, free)
 }
 
 // UnreservedBytes returns the free space that any image may have (FloorIsTheirs).

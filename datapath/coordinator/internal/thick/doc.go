@@ -11,7 +11,8 @@
 //   - DrawnLast: the reserve is released in small steps, and only after a write to such an image has found the volume
 //     full.
 //   - FloorIsTheirs: while there is a reserve, other images cannot allocate the volume's last free blocks. A step is
-//     smaller than that floor, so they get nothing of it.
+//     smaller than that floor, so they get nothing of it. Only the two partial blocks at the ends of an unmap
+//     are exempt.
 //   - SavedOnce: before the reserve is drawn on, a chain stops saving what an earlier term has saved.
 //
 // The file has no content, and the only state is its size and the list of cloned images. So a power cut or a lost file
