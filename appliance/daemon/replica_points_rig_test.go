@@ -73,7 +73,7 @@ func (s *pointsSide) open(folder string) {
 	p := s.rig.daemon.parts
 	store := points.NewStore(points.Deps{
 		DB: s.rig.daemon.db, Events: p.events, Volumes: p.volumes, Hooks: p.hooks, Setups: p.setups,
-		Targets: p.targets, Sessions: p.sessions, Coordinator: p.failover.LocalParts,
+		Targets: p.targets, Sessions: p.sessions, Transfers: p.transfers, Coordinator: p.failover.LocalParts,
 	})
 	must(s.rig.t, p.volumes.With(s.volume, func(v *volumes.Volume, att *volumes.Attachment) error {
 		group := points.Group{ID: rigReplica, Name: "r", VolumeID: v.ID, Folder: folder}

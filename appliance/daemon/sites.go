@@ -19,7 +19,7 @@ func (d *Daemon) buildSites(p *nodeParts) {
 func (d *Daemon) buildReplicas(p *nodeParts) {
 	store := points.NewStore(points.Deps{
 		DB: d.db, Events: p.events, Volumes: p.volumes, Hooks: p.hooks, Setups: p.setups, Targets: p.targets,
-		Sessions: p.sessions, Coordinator: p.failover.LocalParts,
+		Sessions: p.sessions, Transfers: p.transfers, Coordinator: p.failover.LocalParts,
 	})
 	p.replicas = replica.NewService(replica.Deps{
 		Witness: d.config.Cluster.Role == config.RoleWitness, Log: d.log, Store: d.db.ReplicaStore(),

@@ -15,7 +15,6 @@ import (
 
 	"lunar/appliance/api"
 	"lunar/appliance/node/volumes"
-	"lunar/appliance/service/transfer"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
@@ -139,10 +138,8 @@ func (im *backupImage) prepareExport(m coordinator.SnapshotMap, size int64) (err
 
 // readAt fills p from the image, waiting for a buffer if necessary.
 func (im *backupImage) readAt(ctx context.Context, p []byte, off int64) error {
-	return transfer.RetryUntilBuffer(ctx, func() error {
-		_, err := im.image.ReadAt(p, off)
-		return err
-	})
+	read := func() (int, error) { return im.image.ReadAt(p, off) }
+	return im.b.svc.deps.Transfers.WithBuffer(ctx, im.b.v, len(p), read)
 }
 
 // scanAt is readAt for changes. It leaves the wait for the bandwidth to Marks, since its caller holds a lock that

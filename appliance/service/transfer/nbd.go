@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"lunar/appliance/node/volumes"
 	"lunar/datapath/layout"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire/nbd"
@@ -36,7 +37,8 @@ func (x *transferExport) Info() nbd.Info {
 // bufferPause is the delay between retries while all of the engine's buffers are in use.
 const bufferPause = 2 * time.Millisecond
 
-// RetryUntilBuffer repeats move while it fails for lack of a buffer, or until ctx ends.
+// RetryUntilBuffer repeats move while it fails for lack of a buffer, or until ctx ends. The data of images goes
+// through WithBuffer instead.
 func RetryUntilBuffer(ctx context.Context, move func() error) error {
 	for {
 		err := move()
@@ -49,9 +51,10 @@ func RetryUntilBuffer(ctx context.Context, move func() error) error {
 	}
 }
 
-// withBuffer calls move, which takes one buffer of the engine's pool, within the share of the transfers.
-func (x *transferExport) withBuffer(ctx context.Context, move func() (int, error)) error {
-	release, err := x.t.svc.buffers.acquire(ctx, x.t.v)
+// WithBuffer calls move, which reads or writes n bytes of an image of v, within the buffer pool's share for imports,
+// exports, backups and replicas. move must not wait for another call of WithBuffer.
+func (svc *Service) WithBuffer(ctx context.Context, v *volumes.Volume, n int, move func() (int, error)) error {
+	release, err := svc.buffers.acquire(ctx, v, n)
 	if err != nil {
 		return err
 	}
@@ -62,9 +65,13 @@ func (x *transferExport) withBuffer(ctx context.Context, move func() (int, error
 	})
 }
 
+func (x *transferExport) withBuffer(ctx context.Context, n int, move func() (int, error)) error {
+	return x.t.svc.WithBuffer(ctx, x.t.v, n, move)
+}
+
 // Read implements nbd.Export.
 func (x *transferExport) Read(ctx context.Context, p []byte, off int64) error {
-	err := x.withBuffer(ctx, func() (int, error) { return x.image.ReadAt(p, off) })
+	err := x.withBuffer(ctx, len(p), func() (int, error) { return x.image.ReadAt(p, off) })
 	if x.readOnly && err == nil {
 		x.t.job.Reached(off + int64(len(p)))
 	}
@@ -76,7 +83,7 @@ func (x *transferExport) Write(ctx context.Context, p []byte, off int64, fua boo
 	if err := x.t.spend(ctx, int64(len(p))); err != nil {
 		return err
 	}
-	if err := x.withBuffer(ctx, func() (int, error) { return x.image.WriteAt(p, off) }); err != nil {
+	if err := x.withBuffer(ctx, len(p), func() (int, error) { return x.image.WriteAt(p, off) }); err != nil {
 		return err
 	}
 	x.t.written.add(off, int64(len(p)))

@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"context"
+	"math/bits"
 	"slices"
 	"sync"
 
@@ -13,29 +14,32 @@ import (
 const leastHostSpare = 16 << 20
 
 // poolShare bounds the buffers that all transfers take from the engine's pool, to those that hosts leave. A stalled
-// volume keeps its buffers. So a volume can take only half of what the others leave, and can always take one.
+// volume keeps its buffers. So a volume can take only half of what the others leave, and can always take
+// as much as the largest buffer. The share counts bytes, since a replica has hundreds of small writes in flight.
 type poolShare struct {
-	limit int // buffers of the largest size
+	limit int64 // bytes
 
 	mu      sync.Mutex
-	total   int
-	held    map[*volumes.Volume]int
-	waiting []*bufferRequest // in order of arrival; the windows of the NBD servers bound them
+	total   int64
+	held    map[*volumes.Volume]int64
+	waiting []*bufferRequest // in order of arrival; the windows and connections of the transfers bound them
 }
 
 type bufferRequest struct {
 	volume  *volumes.Volume
+	size    int64
 	granted chan struct{}
 }
 
 func newPoolShare(poolBytes int64) *poolShare {
 	left := max(0, min(poolBytes/8, poolBytes/4-leastHostSpare))
-	return &poolShare{limit: int(left / uring.MaxBuffer), held: map[*volumes.Volume]int{}}
+	return &poolShare{limit: left, held: map[*volumes.Volume]int64{}}
 }
 
-// acquire waits until a transfer of v may take a buffer. At worst, it waits for the other requests of v.
-func (s *poolShare) acquire(ctx context.Context, v *volumes.Volume) (release func(), err error) {
-	r := &bufferRequest{v, make(chan struct{})}
+// acquire waits until a transfer of v may take a buffer for n bytes. At worst, it waits for the other requests of v.
+func (s *poolShare) acquire(ctx context.Context, v *volumes.Volume, n int) (release func(), err error) {
+	size := int64(1) << bits.Len(uint(min(max(n, uring.PageSize), uring.MaxBuffer)-1)) // as the pool rounds it
+	r := &bufferRequest{v, size, make(chan struct{})}
 	s.change(func() { s.waiting = append(s.waiting, r) })
 	release = func() {
 		s.change(func() {
@@ -43,8 +47,8 @@ func (s *poolShare) acquire(ctx context.Context, v *volumes.Volume) (release fun
 				s.waiting = slices.Delete(s.waiting, i, i+1)
 				return
 			}
-			s.total--
-			if s.held[v]--; s.held[v] == 0 {
+			s.total -= size
+			if s.held[v] -= size; s.held[v] == 0 {
 				delete(s.held, v)
 			}
 		})
@@ -58,20 +62,22 @@ func (s *poolShare) acquire(ctx context.Context, v *volumes.Volume) (release fun
 	}
 }
 
-// change calls apply under mu, and then grants every request that fits.
+// change calls apply under mu, and then grants the requests that fit, in order for each volume.
 func (s *poolShare) change(apply func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	apply()
 	still := s.waiting[:0]
+	blocked := map[*volumes.Volume]bool{}
 	for _, r := range s.waiting {
 		own := s.held[r.volume]
-		if others := s.total - own; own > 0 && own >= (s.limit-others)/2 {
+		if others := s.total - own; blocked[r.volume] || own+r.size > max(uring.MaxBuffer, (s.limit-others)/2) {
+			blocked[r.volume] = true
 			still = append(still, r)
 			continue
 		}
-		s.total++
-		s.held[r.volume]++
+		s.total += r.size
+		s.held[r.volume] += r.size
 		close(r.granted)
 	}
 	clear(s.waiting[len(still):])

@@ -26,7 +26,7 @@ func TestStalledVolumesLeaveBuffersToHostsAndOtherVolumes(t *testing.T) {
 				moving := make(chan struct{}, requests)
 				for range requests {
 					go func() {
-						ended <- x.withBuffer(ctx, func() (int, error) {
+						ended <- x.withBuffer(ctx, 1<<20, func() (int, error) {
 							moving <- struct{}{}
 							<-resume
 							return 0, nil
@@ -47,10 +47,40 @@ func TestStalledVolumesLeaveBuffersToHostsAndOtherVolumes(t *testing.T) {
 				}
 			}
 			if s := svc.buffers; s.total != 0 || len(s.held)+len(s.waiting) != 0 {
-				t.Errorf("%d buffers of %d volumes and %d requests are left", s.total, len(s.held), len(s.waiting))
+				t.Errorf("%d bytes of %d volumes and %d requests are left", s.total, len(s.held), len(s.waiting))
 			}
 		})
 	}
+}
+
+func TestShareCountsBytesAndKeepsTheOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, v := newPoolShare(64<<20), new(volumes.Volume)
+		fits := func(n int) bool {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := s.acquire(ctx, v, n)
+			return err == nil
+		}
+		fits(512)
+		large := make(chan bool)
+		go func() { large <- fits(4 << 20) }()
+		time.Sleep(time.Second / 2)
+		began := time.Now()
+		if !fits(512) || time.Since(began) == 0 {
+			t.Error("a small request has passed a large one, or has not followed it")
+		}
+		if <-large {
+			t.Error("the largest buffer was granted beside another one")
+		}
+		count := 1
+		for fits(5 << 10) {
+			count++
+		}
+		if count != 128 {
+			t.Errorf("the share has %d times 8 KiB", count)
+		}
+	})
 }
 
 // wantNoAccess checks that reads and writes wait before they use the image, which x lacks.

@@ -165,8 +165,9 @@ func (a *StagingArea) appendChunk(ctx context.Context, chunk []byte, n int) erro
 		}
 	}
 	clear(chunk[n:])
-	return errors.Join(ctx.Err(), a.t.export.withBuffer(ctx, func() (int, error) {
-		return a.t.export.image.WriteAt(chunk[:roundUp(int64(n), stagingBlock)], off)
+	chunk = chunk[:roundUp(int64(n), stagingBlock)]
+	return errors.Join(ctx.Err(), a.t.export.withBuffer(ctx, len(chunk), func() (int, error) {
+		return a.t.export.image.WriteAt(chunk, off)
 	}))
 }
 

@@ -202,7 +202,7 @@ func (x *extentReader) nextData(within layout.Range) layout.Range {
 // read fills buf, with zeroes beyond the end of the image.
 func (x *extentReader) read(ctx context.Context, f protocol.Snapshot, r layout.Range) error {
 	n := max(0, min(r.Len, f.Size-r.Off))
-	err := (&snapshotSource{x.open, f}).read(ctx, x.buf[:layout.Sectors(n)], r.Off)
+	err := (&snapshotSource{x.groupVolume, x.open, f}).read(ctx, x.buf[:layout.Sectors(n)], r.Off)
 	clear(x.buf[n:r.Len])
 	return err
 }

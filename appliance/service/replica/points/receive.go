@@ -149,7 +149,9 @@ func (k *workSink) use(ctx context.Context, call func(*volume.Image) error) erro
 
 // ReadAt implements stream.Sink.
 func (k *workSink) ReadAt(ctx context.Context, p []byte, off int64) error {
-	return k.use(ctx, func(im *volume.Image) error { return only(im.ReadAt(p, off)) })
+	return k.use(ctx, func(im *volume.Image) error {
+		return k.session.work.withBuffer(ctx, len(p), func() (int, error) { return im.ReadAt(p, off) })
+	})
 }
 
 // WriteAt implements stream.Sink.
@@ -157,7 +159,9 @@ func (k *workSink) WriteAt(ctx context.Context, p []byte, off int64) error {
 	if err := k.session.spend(ctx, int64(len(p))); err != nil {
 		return operation.APIError(err)
 	}
-	return k.use(ctx, func(im *volume.Image) error { return only(im.WriteAt(p, off)) })
+	return k.use(ctx, func(im *volume.Image) error {
+		return k.session.work.withBuffer(ctx, len(p), func() (int, error) { return im.WriteAt(p, off) })
+	})
 }
 
 // Discard implements stream.Sink.

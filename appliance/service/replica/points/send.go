@@ -75,7 +75,7 @@ func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, pl
 		}
 		rounds, last := point.rounds(far.Holds)
 		out := &Outgoing{From: far.From, RoundsLeft: max(0, last-far.Round), files: newOpenFiles(g.io, false)}
-		out.releaseLists, err = r.Memory().Keep(ctx, func(kept *memory.Reservation) (err error) {
+		out.releaseLists, err = r.listMemory().Keep(ctx, func(kept *memory.Reservation) (err error) {
 			out.Images, err = g.newMapper(point, older).mapRound(ctx, far, rounds, kept.Grow)
 			return err
 		})
@@ -83,7 +83,7 @@ func (r *Replica) Send(ctx context.Context, p roles.Point, base *roles.Point, pl
 			return nil, err
 		}
 		for i, f := range point.files {
-			out.Images[i].Source = &snapshotSource{out.files, f}
+			out.Images[i].Source = &snapshotSource{g, out.files, f}
 		}
 		return out, nil
 	})
@@ -242,6 +242,7 @@ func (g *groupVolume) mapImage(
 
 // snapshotSource reads an image of a snapshot.
 type snapshotSource struct {
+	group *groupVolume
 	files *openFiles
 	file  protocol.Snapshot
 }
@@ -257,6 +258,6 @@ func (s *snapshotSource) read(ctx context.Context, p []byte, off int64) error {
 		if im.ID() != s.file.ID {
 			return errBroken
 		}
-		return only(im.ReadAt(p, off))
+		return s.group.withBuffer(ctx, len(p), func() (int, error) { return im.ReadAt(p, off) })
 	})
 }

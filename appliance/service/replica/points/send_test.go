@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/replica/stream"
@@ -64,6 +66,29 @@ func TestRoundReservesTheListsOfAllImages(t *testing.T) {
 	}
 }
 
+func TestUrgentPointsShareTheirBuffers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const batch = memory.OwnBuffers / 2
+		var batches []int
+		for range 2 {
+			window, n := (&Replica{Urgent: true}).Memory().NewBufferWindow(), 0
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			for ; n < stream.MaxConnections; n++ {
+				release, err := window.Acquire(ctx, batch)
+				if err != nil {
+					break
+				}
+				defer release()
+			}
+			batches = append(batches, n)
+		}
+		if batches[0] != stream.MaxConnections || batches[1] < 2 || batches[1] > stream.MaxConnections/4 {
+			t.Errorf("the points have buffers for %v batches", batches)
+		}
+	})
+}
+
 func TestOnlyAnUrgentPointIgnoresOtherJobs(t *testing.T) {
 	noWait, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -74,7 +99,7 @@ func TestOnlyAnUrgentPointIgnoresOtherJobs(t *testing.T) {
 	}
 	defer release()
 	for _, urgent := range []bool{false, true} {
-		if _, err := (&Replica{Urgent: urgent}).Memory().Keep(noWait, all); (err == nil) != urgent {
+		if _, err := (&Replica{Urgent: urgent}).listMemory().Keep(noWait, all); (err == nil) != urgent {
 			t.Errorf("urgent %t: %v", urgent, err)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"lunar/appliance/service/images"
 	"lunar/appliance/service/setup"
 	"lunar/appliance/service/snapshot"
+	"lunar/appliance/service/transfer"
 	"lunar/datapath/coordinator"
 	"lunar/datapath/filesystem"
 	"lunar/datapath/protocol"
@@ -34,6 +35,7 @@ type Deps struct {
 	Targets  *export.Service
 	Sessions *export.SessionList
 
+	Transfers   *transfer.Service
 	Coordinator func(*volumes.Volume) *coordinator.Parts // nil unless it is on this node
 }
 
@@ -105,9 +107,22 @@ type Replica struct {
 	store   *Store
 }
 
-// Memory returns the budget of the replica's transfer. An urgent one has no limit, since hosts wait for it and a first
-// copy may keep the node's budget for days.
+// urgentBuffers is the budget for the buffers of all urgent points. Windows borrow half of it, and count each buffer
+// twice, which leaves enough for all connections of one point.
+var urgentBuffers = memory.NewBudget(512 << 20)
+
+// Memory returns the budget for the buffers of the replica's transfer. An urgent one does not depend on other jobs,
+// since hosts wait for it.
 func (r *Replica) Memory() *memory.Budget {
+	if r.Urgent {
+		return urgentBuffers
+	}
+	return memory.Jobs()
+}
+
+// listMemory returns the budget for the lists of a point. An urgent one has no limit, since a first copy may keep the
+// node's budget for days.
+func (r *Replica) listMemory() *memory.Budget {
 	if r.Urgent {
 		return memory.NewBudget(math.MaxInt64)
 	}
@@ -167,6 +182,12 @@ func (g *groupVolume) checkVolume() error {
 			WithHint("a replica needs a volume with XFS at both sites")
 	}
 	return nil
+}
+
+// withBuffer reads or writes the data of an image within the transfers' share of the buffer pool. The replica's own
+// small files stay outside the share, so that listing or deleting points never waits for a transfer.
+func (g *groupVolume) withBuffer(ctx context.Context, n int, move func() (int, error)) error {
+	return g.deps.Transfers.WithBuffer(ctx, g.volume, n, move)
 }
 
 func (g *groupVolume) imageName(at string) string { return g.volume.Name() + "/" + at }
