@@ -19,7 +19,8 @@ import (
 
 // tardyHolder is another node that is granted all of an image and returns nothing until release.
 type tardyHolder struct {
-	granted  atomic.Int64 // bytes
+	blocks   sync.Map     // the offsets of the granted blocks, since a range may be granted twice
+	granted  atomic.Int64 // their bytes
 	recalled atomic.Int32
 	released chan struct{}
 	release  func()
@@ -37,8 +38,10 @@ func (h *tardyHolder) Recall(ctx context.Context, _ protocol.Recall) error {
 
 func (h *tardyHolder) Publish(g protocol.Grant) {
 	for _, e := range g.Extents {
-		if e.State != layout.Withheld {
-			h.granted.Add(e.Len)
+		for off := e.FileOff; off < e.End() && e.State != layout.Withheld; off += 4096 {
+			if _, known := h.blocks.LoadOrStore(off, true); !known {
+				h.granted.Add(4096)
+			}
 		}
 	}
 }
