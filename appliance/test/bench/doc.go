@@ -25,12 +25,16 @@
 //   - Polling the socket directly: no gain.
 //   - Submitting to the disk before rearming the receive: no gain.
 //   - Pinning the thread to a CPU: no gain in IOPS.
+//   - Spinning only for the disk, or only for the next command: fewer IOPS.
+//   - Omitting the system call after a spin that needs none: no gain.
 //
 // At depth 32 with the batching client:
 //   - Always spinning: at most 8 % more IOPS for a third more CPU per command.
 //   - Submitting to the disk before responding: no gain.
 //   - Responding after every 8 completions: no gain.
 //   - One buffer for all responses: no gain.
+//   - Waiting for a quarter or half of the completions, with a timer: no less CPU time.
+//   - No early submission: a gain in CPU time within the noise.
 //
 // # Rejected for redirected I/O
 //
