@@ -51,7 +51,8 @@ type SpaceAllowance struct {
 }
 
 // Spend refuses a write of n bytes that may cut into the reserve. room returns the bytes that are free beyond
-// that, or an error if they are fewer than needed.
+// that, or an error if they are fewer than needed. Call Spend after any wait for a buffer, because the free space does
+// not show the writes that are still waiting.
 func (a *SpaceAllowance) Spend(n int64, room func(needed int64) (int64, error)) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
