@@ -65,8 +65,9 @@ var dataLayers = []Layer{
 	{"iscsi", []string{"iscsi/pdu", "iscsi/scsi"}},
 	{"netft", []string{"bpf"}},
 	{"datapath/filesystem", []string{"datapath/device", "datapath/layout", "datapath/protocol"}},
+	{"datapath/readcache", []string{"datapath/layout"}},
 	{"datapath/volume", []string{
-		"datapath/device", "datapath/layout", "datapath/protocol", "datapath/uring",
+		"datapath/device", "datapath/layout", "datapath/protocol", "datapath/readcache", "datapath/uring",
 	}},
 	{"datapath/wire/nbd", []string{"datapath/layout", "datapath/protocol"}},
 	{"datapath/wire/wiretest", nil},
@@ -87,7 +88,8 @@ var dataLayers = []Layer{
 		"datapath/layout", "datapath/protocol", "datapath/uring", "datapath/wire/nbd", "datapath/wire/wiretest",
 	}},
 	{"datapath/coordinator", []string{
-		"datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol", "datapath/uring",
+		"datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol", "datapath/readcache",
+		"datapath/uring",
 	}},
 	{"datapath/wire", []string{"datapath/layout", "datapath/protocol", "datapath/wire/nbd", "datapath/wire/wiretest"}},
 }

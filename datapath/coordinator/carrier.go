@@ -364,7 +364,7 @@ func (k *Carrier) finish(out []*protocol.Transfer, ended ...*activeTransfer) []*
 	im.mu.Lock()
 	for _, f := range ended {
 		if f.t.Write {
-			im.writes.pending.End(&f.pending)
+			im.writes.end(&f.pending)
 		}
 		im.locks.releaseLocked(&f.rangeOp)
 	}

@@ -150,7 +150,7 @@ func (rg *remoteGrants) grantFront(window layout.Range) (end int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if rg.im.readOnly || cloned {
+	if rg.im.readOnly || cloned || rg.im.c.opts.SoleWriter {
 		extent.ForbidWrites(extents)
 	}
 	front.Len &^= protocol.Region - 1
@@ -166,7 +166,8 @@ func (rg *remoteGrants) grant(window layout.Range, extents []layout.Extent, clon
 		return nil
 	}
 	// FIEMAP shows neither spare blocks, nor whether the end of a sharing is durable.
-	extents = rg.im.saver.writer.Load().Restrict(extent.RestrictWrites(extents, rg.im.layout, layout.State.Writable))
+	extents = rg.im.saver.writer.Load().Restrict(layout.RestrictWrites(extents, rg.im.layout, layout.State.Writable))
+	extents = rg.im.table.RestrictDelegated(extents)
 	l, err := layout.New(rg.im.layout.Size(), extents)
 	staying := rg.ungrantable(r)
 	for _, part := range slices.Concat(staying, rg.failedRanges(r)) {
@@ -185,6 +186,7 @@ func (rg *remoteGrants) grant(window layout.Range, extents []layout.Extent, clon
 	g := rg.im.emptyGrant(r, 0)
 	g.Extents = slices.Collect(l.In(r))
 	rg.im.audit.noteGrant(r, g.Extents)
+	rg.im.cached.beforeRemoteGrant(g.Extents)
 	for _, h := range rg.im.holders {
 		if h.local == nil {
 			h.Publish(g)
@@ -225,7 +227,7 @@ func (rg *remoteGrants) ungrantable(r layout.Range) (runs []layout.Range) {
 	return runs
 }
 
-// recall recalls the regions of r from the remote holders before an allocation.
+// recall recalls the regions of r from the remote holders before an allocation, and ends their read delegations.
 func (rg *remoteGrants) recall(ctx context.Context, r layout.Range) error {
 	op := &protocol.Op{Range: r, Change: true, Recalls: protocol.FromOthers}
 	if err := rg.im.locks.acquire(ctx, op); err != nil {

@@ -8,6 +8,7 @@
 //   - hosts.go, lent_image.go: all that the parts can do with open images
 //   - open.go, imageset.go, image.go, range_locks.go: open images, their layouts and their changes
 //   - local.go, addresses.go, demand.go, recall.go, withhold.go, unshare.go: grants and recalls
+//   - delegation.go, delegation_mark.go, cached_blocks.go: what the nodes' read caches may keep
 //   - cold_image.go, load.go, layout_forget.go: layouts that are not known yet, or not any more
 //   - redirect.go, write.go, bytes.go, copy.go, cas.go, resize.go, thick_unmap.go: blocking I/O
 //   - carrier.go, batch.go, unit.go: I/O on lanes; first writes, which fill their allocation units
@@ -25,6 +26,8 @@
 //   - CommitBeforeGrant: fdatasync precedes the grant of an extent (image.refresh).
 //   - RecallBeforeChange: a change runs once every holder has returned its range (image.change).
 //   - ForgetBeforeChange: a local holder's address of a block ends before that block moves (addresses.go).
+//   - DelegatedStays: a delegated block neither changes nor moves before a recall (delegation.go).
+//   - RemoveBeforeChange: a change first removes its blocks from this node's read cache (cached_blocks.go).
 //   - BlocksStay: a block that an overwrite could move is not granted for writing (cowfork.go).
 //   - NeighboursStay: a fill rewrites only blocks that nobody else can write meanwhile (unit.go).
 //   - CloneBeforeChange: a snapshot in progress gets a range before it is changed (clones.go).

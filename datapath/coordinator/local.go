@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -32,6 +33,7 @@ type laneFile struct {
 	im        *image
 	os        *os.File
 	uring     *uring.File
+	closed    atomic.Bool
 	closeOnce sync.Once
 	err       error // of close
 }
@@ -57,6 +59,9 @@ func (im *image) openLaneFile() (*laneFile, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
+	if !im.readOnly {
+		im.cached.scope = c.opts.ReadCache.NewScope()
+	}
 	return &laneFile{im: im, os: f, uring: u}, nil
 }
 
@@ -65,8 +70,11 @@ func (l *laneFile) close() error {
 	if l == nil {
 		return nil
 	}
+	l.closed.Store(true)
+	l.im.cached.scope.Close()
 	l.im.mu.Lock()
 	l.im.addresses.forget(protocol.Everywhere)
+	l.im.delegator.setMemory(0)
 	l.im.mu.Unlock()
 	l.closeOnce.Do(func() { l.err = errors.Join(l.uring.Close(), l.os.Close()) })
 	return l.err

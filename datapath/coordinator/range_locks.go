@@ -63,6 +63,7 @@ func (rl *rangeLocks) checkOpen(op *protocol.Op) error {
 func (rl *rangeLocks) wake(admitted []*protocol.Op) {
 	for _, op := range admitted {
 		rl.im.addresses.forgetFor(op)
+		rl.im.cached.begin(op)
 		close(rl.waiting[op])
 		delete(rl.waiting, op)
 	}
@@ -77,6 +78,7 @@ func (rl *rangeLocks) release(op *protocol.Op) {
 // releaseLocked is release for a caller that holds image.mu.
 func (rl *rangeLocks) releaseLocked(op *protocol.Op) {
 	delete(rl.waiting, op)
+	rl.im.cached.end(op)
 	rl.wake(rl.im.table.End(op))
 }
 

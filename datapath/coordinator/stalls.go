@@ -46,7 +46,7 @@ type sharedWrites struct {
 	timer   protocol.StallTimer
 }
 
-// begin tracks a write until the caller removes it from pending. The write has waited on its node before,
+// begin tracks a write until end. The write has waited on its node before,
 // so it counts as stalled at the end of its limit at the latest. The caller holds mu.
 func (sw *sharedWrites) begin(p *protocol.PendingIO, r layout.Range, limit protocol.Limit) {
 	stallsAt := time.Now().Add(protocol.StallAge)
@@ -55,6 +55,13 @@ func (sw *sharedWrites) begin(p *protocol.PendingIO, r layout.Range, limit proto
 	}
 	sw.pending.BeginWrite(p, r, stallsAt, nil)
 	sw.timer.Watch(stallsAt)
+	sw.im.cached.scope.BeginChange(r)
+}
+
+// end is called once the write can have no further effect. The caller holds mu.
+func (sw *sharedWrites) end(p *protocol.PendingIO) {
+	sw.im.cached.scope.EndChange(p.Range)
+	sw.pending.End(p)
 }
 
 // track tracks write, which writes r under a shared lock.
@@ -66,7 +73,7 @@ func (sw *sharedWrites) track(ctx context.Context, r layout.Range, write func() 
 	err := write()
 	sw.im.mu.Lock()
 	defer sw.im.mu.Unlock()
-	sw.pending.End(p)
+	sw.end(p)
 	return err
 }
 

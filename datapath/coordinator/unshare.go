@@ -46,6 +46,9 @@ func (im *image) findUnshared(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if err := im.delegator.recallUnshared(ctx, window); err != nil {
+			return err
+		}
 	}
 	return nil
 }

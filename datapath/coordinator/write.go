@@ -39,7 +39,7 @@ type writeMode uint8
 const (
 	writeInPlace      writeMode = iota // overwrites unshared blocks
 	writeBatched                       // whole blocks that need allocation
-	writeAfterRecall                   // batched, after a recall from remote holders
+	writeAfterRecall                   // after a recall of remote holders' grants and of all delegations
 	writePartial                       // partial blocks, which XFS would buffer
 	writeAfterLoading                  // its range is not loaded yet
 )
@@ -48,13 +48,13 @@ const (
 func (im *image) chooseMode(r layout.Range) writeMode {
 	unit := im.writeUnit()
 	switch {
-	case (r.Off|r.Len)&(unit-1) == 0 && im.layout.Is(r, layout.State.Writable):
+	case (r.Off|r.Len)&(unit-1) == 0 && im.layout.Is(r, layout.State.Writable) && !im.table.Delegated(r):
 		return writeInPlace
 	case im.load.isDue(protocol.Regions(r)):
 		return writeAfterLoading
 	case (r.Off|r.Len)&(im.c.fs.BlockSize()-1) != 0:
 		return writePartial
-	case im.table.Granted(r):
+	case im.table.Granted(r) || im.table.Delegated(protocol.Regions(r)):
 		return writeAfterRecall
 	}
 	im.remote.regions.record(r, time.Now())

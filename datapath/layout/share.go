@@ -59,3 +59,23 @@ func (s *mergeSearch) endRun() {
 	}
 	s.joined = false
 }
+
+// RestrictWrites returns extents in which written blocks are Shared, unless writable accepts their
+// state in by. Those beyond the end of by are dropped.
+func RestrictWrites(extents []Extent, by *Layout, writable func(State) bool) []Extent {
+	out := make([]Extent, 0, len(extents))
+	for _, e := range extents {
+		if e.State != Written {
+			out = append(out, e)
+			continue
+		}
+		for in := range by.In(e.Range()) {
+			part := e.Clip(in.FileOff, in.End())
+			if !writable(in.State) {
+				part.State = Shared
+			}
+			out = append(out, part)
+		}
+	}
+	return out
+}

@@ -47,6 +47,8 @@ type ControlPath interface {
 	Detach(ctx context.Context, call Call, h HolderID) error
 	// Regrant reports that the holder has forgotten its grants in r, and wants them again. It does not wait for them.
 	Regrant(ctx context.Context, call Call, h HolderID, r layout.Range) error
+	// Delegate gives the holder read delegations of shared blocks in window. It may omit any of them.
+	Delegate(ctx context.Context, call Call, h HolderID, window layout.Range) (Delegation, error)
 	// Acknowledge reports that the node has attached all its open images under epoch.
 	Acknowledge(ctx context.Context, node NodeID, epoch uint64) error
 

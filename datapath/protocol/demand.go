@@ -67,6 +67,7 @@ func (t *RangeTable) Withdraw(r layout.Range) {
 func (t *RangeTable) EndRecall(op *Op) {
 	if op.Runnable() {
 		t.Withdraw(op.Range)
+		t.delegated = withoutRegions(t.delegated, op.Range)
 	} else {
 		t.MarkMissing(op.Range)
 	}
@@ -83,6 +84,7 @@ func (t *RangeTable) EndRecallOfWrites(op *Op) (keepReadable bool) {
 		return false
 	}
 	t.MarkMissing(Everywhere)
+	t.delegated = nil
 	return true
 }
 

@@ -15,6 +15,7 @@
 //   - Slots and DoneKeys record calls that must take effect once, for their retries.
 //   - LockTable and OwnLocks are the coordinator's and a node's side of file locks.
 //   - View is a holder's side of one image: an immutable value that lanes read without a lock.
+//   - HeldDelegations is a holder's record of the extents that it may cache by their addresses.
 //   - PendingSet tracks one lane's I/O in flight, so that a recalled range can be drained.
 //   - StallTable and WriteGate are the coordinator's and a node's side of stalled writes. StallTimer, which has a
 //     clock, schedules the search for them.

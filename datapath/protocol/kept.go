@@ -76,8 +76,9 @@ func (t *RangeTable) Release(r layout.Range, before time.Time) (ok bool) {
 	return true
 }
 
-// Grantable returns the sorted extents with the kept ranges withheld.
+// Grantable returns the sorted extents with the kept ranges withheld, and the delegated ones not writable.
 func (t *RangeTable) Grantable(extents []layout.Extent) []layout.Extent {
+	extents = t.RestrictDelegated(extents)
 	if len(t.kept) == 0 {
 		return extents
 	}

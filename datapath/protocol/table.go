@@ -32,7 +32,7 @@ type RecallScope uint8
 // Scopes.
 const (
 	FromAll    RecallScope = iota // the change is visible to all, or must be atomic
-	FromOthers                    // it only allocates, which local holders do not notice
+	FromOthers                    // it only allocates, which only a local holder with a delegation notices
 	FromNobody                    // it changes nothing, and only keeps other operations out
 )
 
@@ -54,6 +54,7 @@ type RangeTable struct {
 	ops        []*Op // in order of arrival
 	kept       []keptRange
 	granted    *layout.Layout // see Grant; nil: nothing
+	delegated  *layout.Layout // see Delegate; nil: nothing
 }
 
 // Join adds a remote holder. It has nothing until the next Grant.
@@ -126,8 +127,9 @@ func (t *RangeTable) recallTargets(op *Op) (asked []HolderID) {
 		return nil
 	}
 	others := t.AffectsRemote(op)
+	local := op.Recalls == FromAll || t.Delegated(Regions(op.Range))
 	for _, h := range t.holders {
-		if h.local && op.Recalls == FromAll || !h.local && others {
+		if h.local && local || !h.local && others {
 			asked = append(asked, h.id)
 			op.recalledRemote = op.recalledRemote || !h.local
 		}
@@ -137,6 +139,12 @@ func (t *RangeTable) recallTargets(op *Op) (asked []HolderID) {
 
 func (op *Op) conflicts(o *Op) bool {
 	return (op.Change || o.Change) && op.Range.Overlaps(o.Range)
+}
+
+// MayChangeData reports whether op is a Change that may alter what the image reads as. A change of Everywhere only
+// pauses the image, unless it resizes it.
+func (op *Op) MayChangeData() bool {
+	return op.Change && op.Recalls == FromAll && (op.Range != Everywhere || op.Resizes)
 }
 
 // Awaited returns a copy of the list of holders that have yet to return op's range.

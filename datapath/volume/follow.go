@@ -108,6 +108,7 @@ func (v *Volume) beginTerm(ctx context.Context, c protocol.Coordinator) (*term, 
 	v.stalls.follow(ctx, t)
 	images := make([]*Image, 0, len(v.images))
 	for _, im := range v.images {
+		im.loseAllDelegations() // the new coordinator overwrites blocks once all nodes have called it
 		images = append(images, im)
 	}
 	return t, images, nil
@@ -237,6 +238,7 @@ func (im *Image) pause() {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	im.setStale(true)
+	im.loseDelegationsLocked(protocol.Everywhere)
 	if view := im.view.Load(); view != nil && view.Paused { // a node suspends twice more on its way back
 		return
 	}

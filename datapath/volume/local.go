@@ -3,6 +3,7 @@ package volume
 import (
 	"lunar/datapath/layout"
 	"lunar/datapath/protocol"
+	"lunar/datapath/readcache"
 	"lunar/datapath/uring"
 )
 
@@ -11,6 +12,8 @@ type localFile struct {
 	*uring.File
 	control  protocol.LocalFile
 	locator  locator            // control, if it is one
+	caching  cachingFile        // control, if it is one
+	scope    *readcache.Scope   // of caching; may be nil
 	carriers []protocol.Carrier // by lane; each lane makes its own on first use
 }
 
@@ -25,6 +28,9 @@ func isLocal(c protocol.Coordinator) bool {
 func (a *imageAttachment) ByFile(f *uring.File, way protocol.LocalFile) {
 	a.file = &localFile{File: f, control: way, carriers: make([]protocol.Carrier, len(a.im.lanes))}
 	a.file.locator, _ = way.(locator)
+	if a.file.caching, _ = way.(cachingFile); a.file.caching != nil {
+		a.file.scope = a.file.caching.CacheScope()
+	}
 }
 
 // Describe is called by a local coordinator with ranges that were allocated without a recall.
@@ -82,14 +88,10 @@ func (req *ioRequest) isPlain(view *imageView, r layout.Range) bool {
 	if view.Redirected || (r.Off|r.Len)&(unit-1) != 0 || r.End() > view.Size {
 		return false
 	}
-	for off := r.Off; off < r.End(); {
-		e, ok := view.Layout.At(off)
-		if !ok || e.State == layout.Withheld || req.write && !e.State.Writable() {
-			return false
-		}
-		off = e.End()
+	if req.write {
+		return isAll(view.Layout, r, layout.State.Writable)
 	}
-	return true
+	return isAll(view.Layout, r, func(s layout.State) bool { return s != layout.Withheld })
 }
 
 // localTransfer is a request that the coordinator does on the request's lane.

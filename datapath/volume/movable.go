@@ -107,6 +107,15 @@ func (m *MovableUnit) Read(lane int, p []byte, off int64, done func(error)) {
 	m.delay(lane, 0, done, func(u Unit) { u.Read(lane, p, off, done) })
 }
 
+// ReadCached implements scsi.CachedReader.
+func (m *MovableUnit) ReadCached(lane int, p []byte, off int64, retain bool, done func(error)) {
+	if u, ok := m.enter(lane, 0); ok {
+		u.ReadCached(lane, p, off, retain, done)
+		return
+	}
+	m.delay(lane, 0, done, func(u Unit) { u.ReadCached(lane, p, off, retain, done) })
+}
+
 // Write implements scsi.Backend.
 func (m *MovableUnit) Write(lane int, p []byte, off int64, fua bool, done func(error)) {
 	cost := CopyCost(int64(len(p)))

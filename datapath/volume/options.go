@@ -10,6 +10,7 @@ import (
 
 	"lunar/datapath/device"
 	"lunar/datapath/protocol"
+	"lunar/datapath/readcache"
 	"lunar/datapath/uring"
 )
 
@@ -46,6 +47,11 @@ type Options struct {
 	Log    *slog.Logger // default slog.Default()
 	// Layouts limits the memory of the images' layouts; default NodeLayouts.
 	Layouts *LayoutCache
+	// ReadCache is the node's read cache, and may be nil. A local coordinator must have the same one.
+	ReadCache *readcache.Store
+	// LeaseHolds reports whether this node's lease is certain to last at this moment. It is called on a lane for each
+	// hit of the read cache, and must not block. The default is always true.
+	LeaseHolds func() bool
 	// Clock times the commands of a lane; nil times none.
 	Clock func(lane int) CommandTimer
 }
@@ -56,6 +62,9 @@ func (o Options) withDefaults() Options {
 	o.Probe = cmp.Or(o.Probe, 500*time.Millisecond)
 	if o.Log == nil {
 		o.Log = slog.Default()
+	}
+	if o.LeaseHolds == nil {
+		o.LeaseHolds = func() bool { return true }
 	}
 	if o.Lanes == nil && o.Engine != nil {
 		for i := range o.Engine.Rings() {

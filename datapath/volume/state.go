@@ -60,6 +60,7 @@ type Status struct {
 	State           State  `json:"state"`
 	Reason          Reason `json:"reason"`
 	DirectRead      Count  `json:"direct_read"`
+	CachedRead      Count  `json:"cached_read"` // the part of DirectRead that the read cache has served
 	DirectWrite     Count  `json:"direct_write"`
 	RedirectedRead  Count  `json:"redirected_read"`
 	RedirectedWrite Count  `json:"redirected_write"`
@@ -81,6 +82,7 @@ const (
 	redirectedRead
 	redirectedWrite
 	metadata
+	cachedRead
 	numClasses
 )
 
@@ -99,7 +101,7 @@ func classOf(write, redirected bool) ioClass {
 // laneCounters holds one lane's counters, padded so that lanes share no cache line.
 type laneCounters struct {
 	ios, bytes [numClasses]atomic.Int64
-	_          [48]byte
+	_          [32]byte
 }
 
 func (c *laneCounters) add(k ioClass, bytes int64) {
@@ -128,7 +130,9 @@ func (v *Volume) Status() Status {
 		Epoch: t.epoch, Orphan: t.c == nil, Stranded: stranded, Astray: len(v.staleImages()),
 		DirectRead: v.count(directRead), DirectWrite: v.count(directWrite),
 		RedirectedRead: v.count(redirectedRead), RedirectedWrite: v.count(redirectedWrite),
-		Metadata: v.count(metadata)}
+		Metadata: v.count(metadata), CachedRead: v.count(cachedRead)}
+	s.DirectRead.IOs += s.CachedRead.IOs
+	s.DirectRead.Bytes += s.CachedRead.Bytes
 	noPath := v.remotePathDown.Load() || v.writesFail.Load() || v.outage.is(ArrayLost)
 	s.State = stateOf(s, reasons, v.pauseReasons.Load() != 0, noPath)
 	return s

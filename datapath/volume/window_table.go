@@ -280,5 +280,6 @@ func (im *Image) dropView() {
 	im.mu.Lock()
 	defer im.mu.Unlock()
 	im.view.Store(nil)
+	im.loseDelegationsLocked(protocol.Everywhere)
 	im.accountLocked()
 }

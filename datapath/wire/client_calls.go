@@ -142,6 +142,18 @@ func (c *Client) Regrant(ctx context.Context, _ protocol.Call, h protocol.Holder
 	return c.call(ctx, "regrant", layouts.Regrant, &wirepb.RegrantRequest{Holder: uint32(h), Range: rangeOut(r)})
 }
 
+// Delegate asks for read delegations.
+func (c *Client) Delegate(
+	ctx context.Context, _ protocol.Call, h protocol.HolderID, window layout.Range,
+) (protocol.Delegation, error) {
+	request := &wirepb.DelegateRequest{Holder: uint32(h), Range: rangeOut(window)}
+	reply, err := c.ask(ctx, "delegate", layouts.Delegate, request)
+	if err != nil {
+		return protocol.Delegation{}, err
+	}
+	return delegationIn(window, reply)
+}
+
 func (c *Client) callDetach(ctx context.Context, number uint32) error {
 	return c.call(ctx, "detach", layouts.Detach, &wirepb.DetachRequest{Holder: number})
 }

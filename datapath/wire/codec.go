@@ -132,6 +132,21 @@ func (a *grantAssembler) check(e layout.Extent) error {
 	return nil
 }
 
+// delegationOut encodes the answer to a request for window. It has fewer extents than a part of a grant.
+func delegationOut(window layout.Range, d protocol.Delegation) *wirepb.DelegateReply {
+	at := extentCursor{file: protocol.Regions(window).Off}
+	return &wirepb.DelegateReply{Extents: encodeExtents(&at, d.Extents), Futile: d.Futile}
+}
+
+func delegationIn(window layout.Range, m *wirepb.DelegateReply) (protocol.Delegation, error) {
+	window = protocol.Regions(window)
+	a := grantAssembler{at: extentCursor{file: window.Off}, g: protocol.Grant{Range: window}}
+	if err := a.decodeExtents(m.GetExtents()); err != nil {
+		return protocol.Delegation{}, err
+	}
+	return protocol.Delegation{Extents: a.g.Extents, Futile: m.GetFutile()}, nil
+}
+
 func rangeOut(r layout.Range) *wirepb.Range { return &wirepb.Range{Off: r.Off, Len: r.Len} }
 
 func rangeIn(m *wirepb.Range) (layout.Range, error) {

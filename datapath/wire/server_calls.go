@@ -154,21 +154,46 @@ func (sv *Server) Detach(ctx context.Context, m *wirepb.DetachRequest) (*wirepb.
 	})
 }
 
+// rangeOfHolder decodes a request in which an attached holder names a range.
+func (s *nodeSession) rangeOfHolder(
+	number uint32, m *wirepb.Range,
+) (call protocol.Call, id protocol.HolderID, r layout.Range, err error) {
+	if r, err = rangeIn(m); err != nil {
+		return call, 0, r, fmt.Errorf("%w: %w", unix.EINVAL, err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	h := s.holders[number]
+	if h == nil || !h.started || h.gone {
+		return call, 0, r, fmt.Errorf("holder %d is not attached: %w", number, unix.ENOENT)
+	}
+	return h.call, h.id, r, nil
+}
+
+// Delegate implements the service.
+func (sv *Server) Delegate(ctx context.Context, m *wirepb.DelegateRequest) (*wirepb.DelegateReply, error) {
+	s, err := sessionOf(ctx)
+	if err != nil {
+		return nil, err
+	}
+	call, id, window, err := s.rangeOfHolder(m.GetHolder(), m.GetRange())
+	if err != nil {
+		return nil, err
+	}
+	answer, err := s.coord.Delegate(ctx, call, id, window)
+	if err != nil {
+		return nil, err
+	}
+	return delegationOut(window, answer), nil
+}
+
 // Regrant implements the service.
 func (sv *Server) Regrant(ctx context.Context, m *wirepb.RegrantRequest) (*wirepb.Done, error) {
 	return runCall(ctx, func(s *nodeSession) error {
-		r, err := rangeIn(m.GetRange())
+		call, id, r, err := s.rangeOfHolder(m.GetHolder(), m.GetRange())
 		if err != nil {
-			return fmt.Errorf("%w: %w", unix.EINVAL, err)
+			return err
 		}
-		s.mu.Lock()
-		h := s.holders[m.GetHolder()]
-		if h == nil || !h.started || h.gone {
-			s.mu.Unlock()
-			return fmt.Errorf("holder %d is not attached: %w", m.GetHolder(), unix.ENOENT)
-		}
-		call, id := h.call, h.id
-		s.mu.Unlock()
 		return s.coord.Regrant(ctx, call, id, r)
 	})
 }

@@ -42,6 +42,13 @@ type MapQuerier interface {
 	QueryMapped(lane int, off int64, done func(mapped bool, n int64))
 }
 
+// CachedReader is a Backend with a read cache. Only a READ without FUA uses it; all other commands call Read, which
+// must read the medium.
+type CachedReader interface {
+	// ReadCached is a Read that the cache may serve. If retain is false (DPO), the data must not displace other data.
+	ReadCached(lane int, p []byte, off int64, retain bool, done func(error))
+}
+
 // Canceller is a Backend whose operations may wait for a network or another machine. Both methods
 // are called on the lane's thread.
 type Canceller interface {

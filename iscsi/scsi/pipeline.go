@@ -63,7 +63,7 @@ func (c *Command) submitPieces() {
 		slot.piece, slot.busy = p.next, true
 		c.piecesAtBackend++
 		if c.Direction == DataIn {
-			c.backendOf(c.lu).Read(c.Lane, buf, off, slot.done)
+			c.submitRead(buf, off, slot.done)
 		} else {
 			c.backendOf(c.lu).Write(c.Lane, buf, off, c.fua(), slot.done)
 		}

@@ -116,7 +116,16 @@ func (c *Command) checkWritable() bool {
 	return true
 }
 
+// Bits in byte 1 of a READ or WRITE.
+const (
+	bitFUA = 0x08 // force unit access
+	bitDPO = 0x10 // disable page out
+)
+
+// hasCacheBit reports whether the CDB has bitFUA or bitDPO. A CDB of six bytes has neither.
+func (c *Command) hasCacheBit(bit byte) bool { return c.CDB[1]&bit != 0 && c.CDB[0]&0xE0 != 0 }
+
 // fua reports whether c's writes have to be durable before GOOD: the FUA bit, or no write cache.
 func (c *Command) fua() bool {
-	return c.CDB[1]&0x08 != 0 && c.CDB[0]&0xE0 != 0 || !c.lu.modes().writeCache
+	return c.hasCacheBit(bitFUA) || !c.lu.modes().writeCache
 }

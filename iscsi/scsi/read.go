@@ -59,8 +59,18 @@ func read(c *Command) {
 		c.submitPieces()
 	default:
 		c.onIODone = readDone
-		c.backendOf(c.lu).Read(c.Lane, c.Data, r.offset(), c.ioDone)
+		c.submitRead(c.Data, r.offset(), c.ioDone)
 	}
+}
+
+// submitRead passes all or part of a READ to the backend.
+func (c *Command) submitRead(p []byte, off int64, done func(error)) {
+	backend := c.backendOf(c.lu)
+	if c.lu.cached == nil || c.hasCacheBit(bitFUA) {
+		backend.Read(c.Lane, p, off, done)
+		return
+	}
+	c.lu.cached.ReadCached(c.Lane, p, off, !c.hasCacheBit(bitDPO), done)
 }
 
 func readDone(c *Command, err error) {
@@ -81,7 +91,7 @@ func readPart(c *Command, r blockRange) {
 		return
 	}
 	c.onIODone = readPartDone
-	c.backendOf(c.lu).Read(c.Lane, buf, r.offset(), c.ioDone)
+	c.submitRead(buf, r.offset(), c.ioDone)
 }
 
 func readPartDone(c *Command, err error) {
@@ -92,7 +102,7 @@ func readPartDone(c *Command, err error) {
 }
 
 // prefetch checks the range and returns GOOD. CONDITION MET would claim that the blocks are cached,
-// and the device server has no cache.
+// and nothing is read ahead.
 func prefetch(c *Command) {
 	r := c.cdbRange()
 	if c.checkRange(r) {

@@ -102,7 +102,8 @@ func printable(s string) bool {
 // parameters and power state are the unit's own.
 type LogicalUnit struct {
 	backend      Backend
-	canceller    Canceller // backend, if it implements Canceller
+	canceller    Canceller    // backend, if it implements Canceller
+	cached       CachedReader // backend, if it implements CachedReader
 	opts         UnitOptions
 	initialModes *modeState    // the default mode parameters; constant
 	power        atomic.Uint32 // powerActive or powerEjected
@@ -131,6 +132,7 @@ func NewLogicalUnit(b Backend, opts UnitOptions) (*LogicalUnit, error) {
 	opts.setDefaults()
 	lu := &LogicalUnit{backend: b, opts: opts, initialModes: defaultModes(&opts), preventing: map[*itlNexus]struct{}{}}
 	lu.canceller, _ = b.(Canceller)
+	lu.cached, _ = b.(CachedReader)
 	lu.server = rand.Uint64()
 	return lu, nil
 }

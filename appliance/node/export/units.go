@@ -20,9 +20,10 @@ import (
 )
 
 var (
-	_ scsi.Canceller  = (*volume.MovableUnit)(nil)
-	_ scsi.MapQuerier = (*volume.MovableUnit)(nil)
-	_ scsi.Copier     = (*volume.MovableUnit)(nil)
+	_ scsi.Canceller    = (*volume.MovableUnit)(nil)
+	_ scsi.CachedReader = (*volume.MovableUnit)(nil)
+	_ scsi.MapQuerier   = (*volume.MovableUnit)(nil)
+	_ scsi.Copier       = (*volume.MovableUnit)(nil)
 )
 
 // unitKey names an image for as long as it keeps its path.

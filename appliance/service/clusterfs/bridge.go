@@ -90,7 +90,7 @@ func (b *laneBridge) read(im Image, off int64, n int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := b.do(func(lane int, done func(error)) { im.Read(lane, p, off, done) }); err != nil {
+	if err := b.do(func(lane int, done func(error)) { im.ReadCached(lane, p, off, true, done) }); err != nil {
 		b.buffers.Put(p)
 		return nil, err
 	}

@@ -321,7 +321,7 @@ func (f *fakeFile) io(lane int, off, n int64, done func(error), fn func(p []byte
 	done(err)
 }
 
-func (f *fakeFile) Read(lane int, p []byte, off int64, done func(error)) {
+func (f *fakeFile) ReadCached(lane int, p []byte, off int64, _ bool, done func(error)) {
 	f.io(lane, off, int64(len(p)), done, func(q []byte) { clear(p[copy(p, q):]) })
 }
 

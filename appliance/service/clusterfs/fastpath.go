@@ -61,7 +61,7 @@ func (x *fastPath) start(t *fusedev.Transfer, f *openImage) bool {
 		copy(p, t.Data) // into an aligned, registered buffer
 		f.image.Write(t.Lane, p, t.Offset, false, t.Done)
 	} else {
-		f.image.Read(t.Lane, p, t.Offset, t.Done)
+		f.image.ReadCached(t.Lane, p, t.Offset, true, t.Done)
 	}
 	return true
 }

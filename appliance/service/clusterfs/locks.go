@@ -191,13 +191,13 @@ type lockCheckedImage struct {
 	h *fileHandle
 }
 
-// Read implements Image.
-func (s lockCheckedImage) Read(lane int, p []byte, off int64, done func(error)) {
+// ReadCached implements Image.
+func (s lockCheckedImage) ReadCached(lane int, p []byte, off int64, retain bool, done func(error)) {
 	if s.h.lockLost.Load() {
 		done(errLockLost)
 		return
 	}
-	s.Image.Read(lane, p, off, done)
+	s.Image.ReadCached(lane, p, off, retain, done)
 }
 
 // Write implements Image.

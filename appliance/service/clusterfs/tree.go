@@ -110,7 +110,7 @@ type Image interface {
 	// WriteBytes stores any number of bytes anywhere, durably; the image grows when they reach
 	// beyond its end.
 	WriteBytes(lane int, p []byte, off int64, done func(error))
-	Read(lane int, p []byte, off int64, done func(error))
+	ReadCached(lane int, p []byte, off int64, retain bool, done func(error))
 	Write(lane int, p []byte, off int64, fua bool, done func(error))
 	Flush(lane int, done func(error))
 	Unmap(lane int, off, n int64, done func(error))

@@ -1278,6 +1278,110 @@ func (x *RegrantRequest) GetRange() *Range {
 	return nil
 }
 
+type DelegateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Holder        uint32                 `protobuf:"varint,1,opt,name=holder,proto3" json:"holder,omitempty"`
+	Range         *Range                 `protobuf:"bytes,2,opt,name=range,proto3" json:"range,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DelegateRequest) Reset() {
+	*x = DelegateRequest{}
+	mi := &file_layouts_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DelegateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DelegateRequest) ProtoMessage() {}
+
+func (x *DelegateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DelegateRequest.ProtoReflect.Descriptor instead.
+func (*DelegateRequest) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *DelegateRequest) GetHolder() uint32 {
+	if x != nil {
+		return x.Holder
+	}
+	return 0
+}
+
+func (x *DelegateRequest) GetRange() *Range {
+	if x != nil {
+		return x.Range
+	}
+	return nil
+}
+
+type DelegateReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Extents       *Grant                 `protobuf:"bytes,1,opt,name=extents,proto3" json:"extents,omitempty"` // only its four columns, from the start of the requested range
+	Futile        bool                   `protobuf:"varint,2,opt,name=futile,proto3" json:"futile,omitempty"`  // no other part of the image can be delegated now either
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DelegateReply) Reset() {
+	*x = DelegateReply{}
+	mi := &file_layouts_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DelegateReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DelegateReply) ProtoMessage() {}
+
+func (x *DelegateReply) ProtoReflect() protoreflect.Message {
+	mi := &file_layouts_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DelegateReply.ProtoReflect.Descriptor instead.
+func (*DelegateReply) Descriptor() ([]byte, []int) {
+	return file_layouts_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *DelegateReply) GetExtents() *Grant {
+	if x != nil {
+		return x.Extents
+	}
+	return nil
+}
+
+func (x *DelegateReply) GetFutile() bool {
+	if x != nil {
+		return x.Futile
+	}
+	return false
+}
+
 type ImageStalls struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Image         uint64                 `protobuf:"varint,1,opt,name=image,proto3" json:"image,omitempty"`
@@ -1288,7 +1392,7 @@ type ImageStalls struct {
 
 func (x *ImageStalls) Reset() {
 	*x = ImageStalls{}
-	mi := &file_layouts_proto_msgTypes[18]
+	mi := &file_layouts_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1404,7 @@ func (x *ImageStalls) String() string {
 func (*ImageStalls) ProtoMessage() {}
 
 func (x *ImageStalls) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[18]
+	mi := &file_layouts_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1417,7 @@ func (x *ImageStalls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageStalls.ProtoReflect.Descriptor instead.
 func (*ImageStalls) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{18}
+	return file_layouts_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ImageStalls) GetImage() uint64 {
@@ -1345,7 +1449,7 @@ type StallReport struct {
 
 func (x *StallReport) Reset() {
 	*x = StallReport{}
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1357,7 +1461,7 @@ func (x *StallReport) String() string {
 func (*StallReport) ProtoMessage() {}
 
 func (x *StallReport) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[19]
+	mi := &file_layouts_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1370,7 +1474,7 @@ func (x *StallReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StallReport.ProtoReflect.Descriptor instead.
 func (*StallReport) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{19}
+	return file_layouts_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StallReport) GetVolume() string {
@@ -1434,7 +1538,7 @@ type StallNotice struct {
 
 func (x *StallNotice) Reset() {
 	*x = StallNotice{}
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1446,7 +1550,7 @@ func (x *StallNotice) String() string {
 func (*StallNotice) ProtoMessage() {}
 
 func (x *StallNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[20]
+	mi := &file_layouts_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1459,7 +1563,7 @@ func (x *StallNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StallNotice.ProtoReflect.Descriptor instead.
 func (*StallNotice) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{20}
+	return file_layouts_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StallNotice) GetVersion() uint64 {
@@ -1499,7 +1603,7 @@ type AcknowledgeRequest struct {
 
 func (x *AcknowledgeRequest) Reset() {
 	*x = AcknowledgeRequest{}
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1615,7 @@ func (x *AcknowledgeRequest) String() string {
 func (*AcknowledgeRequest) ProtoMessage() {}
 
 func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[21]
+	mi := &file_layouts_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1628,7 @@ func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgeRequest.ProtoReflect.Descriptor instead.
 func (*AcknowledgeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{21}
+	return file_layouts_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AcknowledgeRequest) GetEpoch() uint64 {
@@ -1549,7 +1653,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1561,7 +1665,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[22]
+	mi := &file_layouts_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1574,7 +1678,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{22}
+	return file_layouts_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Held) GetFlock() bool {
@@ -1631,7 +1735,7 @@ type LockRequest struct {
 
 func (x *LockRequest) Reset() {
 	*x = LockRequest{}
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +1747,7 @@ func (x *LockRequest) String() string {
 func (*LockRequest) ProtoMessage() {}
 
 func (x *LockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[23]
+	mi := &file_layouts_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +1760,7 @@ func (x *LockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRequest.ProtoReflect.Descriptor instead.
 func (*LockRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{23}
+	return file_layouts_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockRequest) GetCall() *Call {
@@ -1703,7 +1807,7 @@ type LockReply struct {
 
 func (x *LockReply) Reset() {
 	*x = LockReply{}
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1715,7 +1819,7 @@ func (x *LockReply) String() string {
 func (*LockReply) ProtoMessage() {}
 
 func (x *LockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[24]
+	mi := &file_layouts_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1728,7 +1832,7 @@ func (x *LockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReply.ProtoReflect.Descriptor instead.
 func (*LockReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{24}
+	return file_layouts_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockReply) GetGranted() bool {
@@ -1790,7 +1894,7 @@ type FileHeld struct {
 
 func (x *FileHeld) Reset() {
 	*x = FileHeld{}
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1802,7 +1906,7 @@ func (x *FileHeld) String() string {
 func (*FileHeld) ProtoMessage() {}
 
 func (x *FileHeld) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[25]
+	mi := &file_layouts_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1815,7 +1919,7 @@ func (x *FileHeld) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileHeld.ProtoReflect.Descriptor instead.
 func (*FileHeld) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{25}
+	return file_layouts_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FileHeld) GetImage() uint64 {
@@ -1844,7 +1948,7 @@ type ClaimRequest struct {
 
 func (x *ClaimRequest) Reset() {
 	*x = ClaimRequest{}
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1960,7 @@ func (x *ClaimRequest) String() string {
 func (*ClaimRequest) ProtoMessage() {}
 
 func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[26]
+	mi := &file_layouts_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1973,7 @@ func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimRequest.ProtoReflect.Descriptor instead.
 func (*ClaimRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{26}
+	return file_layouts_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ClaimRequest) GetEpoch() uint64 {
@@ -1910,7 +2014,7 @@ type ClaimReply struct {
 
 func (x *ClaimReply) Reset() {
 	*x = ClaimReply{}
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1922,7 +2026,7 @@ func (x *ClaimReply) String() string {
 func (*ClaimReply) ProtoMessage() {}
 
 func (x *ClaimReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[27]
+	mi := &file_layouts_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1935,7 +2039,7 @@ func (x *ClaimReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimReply.ProtoReflect.Descriptor instead.
 func (*ClaimReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{27}
+	return file_layouts_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ClaimReply) GetSince() uint64 {
@@ -1963,7 +2067,7 @@ type WriteBytesRequest struct {
 
 func (x *WriteBytesRequest) Reset() {
 	*x = WriteBytesRequest{}
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +2079,7 @@ func (x *WriteBytesRequest) String() string {
 func (*WriteBytesRequest) ProtoMessage() {}
 
 func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[28]
+	mi := &file_layouts_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +2092,7 @@ func (x *WriteBytesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBytesRequest.ProtoReflect.Descriptor instead.
 func (*WriteBytesRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{28}
+	return file_layouts_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WriteBytesRequest) GetCall() *Call {
@@ -2029,7 +2133,7 @@ type CompareAndWriteRequest struct {
 
 func (x *CompareAndWriteRequest) Reset() {
 	*x = CompareAndWriteRequest{}
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2041,7 +2145,7 @@ func (x *CompareAndWriteRequest) String() string {
 func (*CompareAndWriteRequest) ProtoMessage() {}
 
 func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[29]
+	mi := &file_layouts_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2054,7 +2158,7 @@ func (x *CompareAndWriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteRequest.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{29}
+	return file_layouts_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CompareAndWriteRequest) GetCall() *Call {
@@ -2115,7 +2219,7 @@ type CompareAndWriteReply struct {
 
 func (x *CompareAndWriteReply) Reset() {
 	*x = CompareAndWriteReply{}
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2127,7 +2231,7 @@ func (x *CompareAndWriteReply) String() string {
 func (*CompareAndWriteReply) ProtoMessage() {}
 
 func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[30]
+	mi := &file_layouts_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2140,7 +2244,7 @@ func (x *CompareAndWriteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareAndWriteReply.ProtoReflect.Descriptor instead.
 func (*CompareAndWriteReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{30}
+	return file_layouts_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CompareAndWriteReply) GetMiscompare() int64 {
@@ -2162,7 +2266,7 @@ type CopyRequest struct {
 
 func (x *CopyRequest) Reset() {
 	*x = CopyRequest{}
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2174,7 +2278,7 @@ func (x *CopyRequest) String() string {
 func (*CopyRequest) ProtoMessage() {}
 
 func (x *CopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[31]
+	mi := &file_layouts_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2187,7 +2291,7 @@ func (x *CopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyRequest.ProtoReflect.Descriptor instead.
 func (*CopyRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{31}
+	return file_layouts_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CopyRequest) GetTo() *Call {
@@ -2228,7 +2332,7 @@ type MappedRequest struct {
 
 func (x *MappedRequest) Reset() {
 	*x = MappedRequest{}
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2240,7 +2344,7 @@ func (x *MappedRequest) String() string {
 func (*MappedRequest) ProtoMessage() {}
 
 func (x *MappedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[32]
+	mi := &file_layouts_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2253,7 +2357,7 @@ func (x *MappedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedRequest.ProtoReflect.Descriptor instead.
 func (*MappedRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{32}
+	return file_layouts_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MappedRequest) GetCall() *Call {
@@ -2280,7 +2384,7 @@ type MappedReply struct {
 
 func (x *MappedReply) Reset() {
 	*x = MappedReply{}
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2292,7 +2396,7 @@ func (x *MappedReply) String() string {
 func (*MappedReply) ProtoMessage() {}
 
 func (x *MappedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[33]
+	mi := &file_layouts_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2305,7 +2409,7 @@ func (x *MappedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MappedReply.ProtoReflect.Descriptor instead.
 func (*MappedReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{33}
+	return file_layouts_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MappedReply) GetHole() bool {
@@ -2336,7 +2440,7 @@ type CreateRequest struct {
 
 func (x *CreateRequest) Reset() {
 	*x = CreateRequest{}
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2348,7 +2452,7 @@ func (x *CreateRequest) String() string {
 func (*CreateRequest) ProtoMessage() {}
 
 func (x *CreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[34]
+	mi := &file_layouts_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2361,7 +2465,7 @@ func (x *CreateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateRequest.ProtoReflect.Descriptor instead.
 func (*CreateRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{34}
+	return file_layouts_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateRequest) GetMeta() *Meta {
@@ -2415,7 +2519,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2531,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[35]
+	mi := &file_layouts_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2544,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{35}
+	return file_layouts_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Progress) GetBytes() int64 {
@@ -2460,7 +2564,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2576,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[36]
+	mi := &file_layouts_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2589,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{36}
+	return file_layouts_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeleteRequest) GetMeta() *Meta {
@@ -2513,7 +2617,7 @@ type RenameRequest struct {
 
 func (x *RenameRequest) Reset() {
 	*x = RenameRequest{}
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2525,7 +2629,7 @@ func (x *RenameRequest) String() string {
 func (*RenameRequest) ProtoMessage() {}
 
 func (x *RenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[37]
+	mi := &file_layouts_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2538,7 +2642,7 @@ func (x *RenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameRequest.ProtoReflect.Descriptor instead.
 func (*RenameRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{37}
+	return file_layouts_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RenameRequest) GetMeta() *Meta {
@@ -2574,7 +2678,7 @@ type ResizeRequest struct {
 
 func (x *ResizeRequest) Reset() {
 	*x = ResizeRequest{}
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2586,7 +2690,7 @@ func (x *ResizeRequest) String() string {
 func (*ResizeRequest) ProtoMessage() {}
 
 func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[38]
+	mi := &file_layouts_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2599,7 +2703,7 @@ func (x *ResizeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{38}
+	return file_layouts_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ResizeRequest) GetMeta() *Meta {
@@ -2641,7 +2745,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2653,7 +2757,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[39]
+	mi := &file_layouts_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2666,7 +2770,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{39}
+	return file_layouts_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *CloneRequest) GetMeta() *Meta {
@@ -2698,7 +2802,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2710,7 +2814,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[40]
+	mi := &file_layouts_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2723,7 +2827,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{40}
+	return file_layouts_proto_rawDescGZIP(), []int{42}
 }
 
 type StatPage struct {
@@ -2735,7 +2839,7 @@ type StatPage struct {
 
 func (x *StatPage) Reset() {
 	*x = StatPage{}
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2747,7 +2851,7 @@ func (x *StatPage) String() string {
 func (*StatPage) ProtoMessage() {}
 
 func (x *StatPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[41]
+	mi := &file_layouts_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2760,7 +2864,7 @@ func (x *StatPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatPage.ProtoReflect.Descriptor instead.
 func (*StatPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{41}
+	return file_layouts_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StatPage) GetImages() []*ImageStat {
@@ -2779,7 +2883,7 @@ type StatRequest struct {
 
 func (x *StatRequest) Reset() {
 	*x = StatRequest{}
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2791,7 +2895,7 @@ func (x *StatRequest) String() string {
 func (*StatRequest) ProtoMessage() {}
 
 func (x *StatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[42]
+	mi := &file_layouts_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2804,7 +2908,7 @@ func (x *StatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatRequest.ProtoReflect.Descriptor instead.
 func (*StatRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{42}
+	return file_layouts_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *StatRequest) GetPath() []byte {
@@ -2829,7 +2933,7 @@ type ImageStat struct {
 
 func (x *ImageStat) Reset() {
 	*x = ImageStat{}
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2841,7 +2945,7 @@ func (x *ImageStat) String() string {
 func (*ImageStat) ProtoMessage() {}
 
 func (x *ImageStat) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[43]
+	mi := &file_layouts_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2854,7 +2958,7 @@ func (x *ImageStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageStat.ProtoReflect.Descriptor instead.
 func (*ImageStat) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{43}
+	return file_layouts_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ImageStat) GetPath() []byte {
@@ -2918,7 +3022,7 @@ type RecoveredImage struct {
 
 func (x *RecoveredImage) Reset() {
 	*x = RecoveredImage{}
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2930,7 +3034,7 @@ func (x *RecoveredImage) String() string {
 func (*RecoveredImage) ProtoMessage() {}
 
 func (x *RecoveredImage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[44]
+	mi := &file_layouts_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2943,7 +3047,7 @@ func (x *RecoveredImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveredImage.ProtoReflect.Descriptor instead.
 func (*RecoveredImage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{44}
+	return file_layouts_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RecoveredImage) GetStat() *ImageStat {
@@ -2977,7 +3081,7 @@ type SpaceRequest struct {
 
 func (x *SpaceRequest) Reset() {
 	*x = SpaceRequest{}
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2989,7 +3093,7 @@ func (x *SpaceRequest) String() string {
 func (*SpaceRequest) ProtoMessage() {}
 
 func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[45]
+	mi := &file_layouts_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3002,7 +3106,7 @@ func (x *SpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceRequest.ProtoReflect.Descriptor instead.
 func (*SpaceRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{45}
+	return file_layouts_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SpaceRequest) GetStepsOnly() bool {
@@ -3032,7 +3136,7 @@ type SpaceReply struct {
 
 func (x *SpaceReply) Reset() {
 	*x = SpaceReply{}
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3044,7 +3148,7 @@ func (x *SpaceReply) String() string {
 func (*SpaceReply) ProtoMessage() {}
 
 func (x *SpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[46]
+	mi := &file_layouts_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3057,7 +3161,7 @@ func (x *SpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpaceReply.ProtoReflect.Descriptor instead.
 func (*SpaceReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{46}
+	return file_layouts_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SpaceReply) GetSize() int64 {
@@ -3107,7 +3211,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3119,7 +3223,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[47]
+	mi := &file_layouts_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3132,7 +3236,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{47}
+	return file_layouts_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SnapshotRequest) GetMeta() *Meta {
@@ -3173,7 +3277,7 @@ type SnapshotReply struct {
 
 func (x *SnapshotReply) Reset() {
 	*x = SnapshotReply{}
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3185,7 +3289,7 @@ func (x *SnapshotReply) String() string {
 func (*SnapshotReply) ProtoMessage() {}
 
 func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[48]
+	mi := &file_layouts_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3198,7 +3302,7 @@ func (x *SnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotReply.ProtoReflect.Descriptor instead.
 func (*SnapshotReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{48}
+	return file_layouts_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SnapshotReply) GetHoldNs() int64 {
@@ -3232,7 +3336,7 @@ type SnapshotsRequest struct {
 
 func (x *SnapshotsRequest) Reset() {
 	*x = SnapshotsRequest{}
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3244,7 +3348,7 @@ func (x *SnapshotsRequest) String() string {
 func (*SnapshotsRequest) ProtoMessage() {}
 
 func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[49]
+	mi := &file_layouts_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3257,7 +3361,7 @@ func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{49}
+	return file_layouts_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SnapshotsRequest) GetEntriesOnly() bool {
@@ -3311,7 +3415,7 @@ type SnapshotPage struct {
 
 func (x *SnapshotPage) Reset() {
 	*x = SnapshotPage{}
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3323,7 +3427,7 @@ func (x *SnapshotPage) String() string {
 func (*SnapshotPage) ProtoMessage() {}
 
 func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[50]
+	mi := &file_layouts_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3336,7 +3440,7 @@ func (x *SnapshotPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotPage.ProtoReflect.Descriptor instead.
 func (*SnapshotPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{50}
+	return file_layouts_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SnapshotPage) GetSnapshots() []*ImageSnapshot {
@@ -3373,7 +3477,7 @@ type ImageSnapshot struct {
 
 func (x *ImageSnapshot) Reset() {
 	*x = ImageSnapshot{}
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3385,7 +3489,7 @@ func (x *ImageSnapshot) String() string {
 func (*ImageSnapshot) ProtoMessage() {}
 
 func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[51]
+	mi := &file_layouts_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3398,7 +3502,7 @@ func (x *ImageSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageSnapshot.ProtoReflect.Descriptor instead.
 func (*ImageSnapshot) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{51}
+	return file_layouts_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ImageSnapshot) GetName() []byte {
@@ -3538,7 +3642,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +3654,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[52]
+	mi := &file_layouts_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +3667,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{52}
+	return file_layouts_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DeleteSnapshotRequest) GetMeta() *Meta {
@@ -3599,7 +3703,7 @@ type CloneSnapshotRequest struct {
 
 func (x *CloneSnapshotRequest) Reset() {
 	*x = CloneSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3611,7 +3715,7 @@ func (x *CloneSnapshotRequest) String() string {
 func (*CloneSnapshotRequest) ProtoMessage() {}
 
 func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[53]
+	mi := &file_layouts_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3624,7 +3728,7 @@ func (x *CloneSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{53}
+	return file_layouts_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CloneSnapshotRequest) GetMeta() *Meta {
@@ -3667,7 +3771,7 @@ type ReplaceImageRequest struct {
 
 func (x *ReplaceImageRequest) Reset() {
 	*x = ReplaceImageRequest{}
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3783,7 @@ func (x *ReplaceImageRequest) String() string {
 func (*ReplaceImageRequest) ProtoMessage() {}
 
 func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[54]
+	mi := &file_layouts_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3796,7 @@ func (x *ReplaceImageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceImageRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceImageRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{54}
+	return file_layouts_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReplaceImageRequest) GetMeta() *Meta {
@@ -3736,7 +3840,7 @@ type AdoptSnapshotRequest struct {
 
 func (x *AdoptSnapshotRequest) Reset() {
 	*x = AdoptSnapshotRequest{}
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3748,7 +3852,7 @@ func (x *AdoptSnapshotRequest) String() string {
 func (*AdoptSnapshotRequest) ProtoMessage() {}
 
 func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[55]
+	mi := &file_layouts_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3761,7 +3865,7 @@ func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*AdoptSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{55}
+	return file_layouts_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AdoptSnapshotRequest) GetMeta() *Meta {
@@ -3810,7 +3914,7 @@ type RevertRequest struct {
 
 func (x *RevertRequest) Reset() {
 	*x = RevertRequest{}
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3822,7 +3926,7 @@ func (x *RevertRequest) String() string {
 func (*RevertRequest) ProtoMessage() {}
 
 func (x *RevertRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[56]
+	mi := &file_layouts_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3835,7 +3939,7 @@ func (x *RevertRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertRequest.ProtoReflect.Descriptor instead.
 func (*RevertRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{56}
+	return file_layouts_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RevertRequest) GetMeta() *Meta {
@@ -3870,7 +3974,7 @@ type DiffRequest struct {
 
 func (x *DiffRequest) Reset() {
 	*x = DiffRequest{}
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +3986,7 @@ func (x *DiffRequest) String() string {
 func (*DiffRequest) ProtoMessage() {}
 
 func (x *DiffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[57]
+	mi := &file_layouts_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +3999,7 @@ func (x *DiffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffRequest.ProtoReflect.Descriptor instead.
 func (*DiffRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{57}
+	return file_layouts_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DiffRequest) GetPath() []byte {
@@ -3928,7 +4032,7 @@ type DiffPage struct {
 
 func (x *DiffPage) Reset() {
 	*x = DiffPage{}
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3940,7 +4044,7 @@ func (x *DiffPage) String() string {
 func (*DiffPage) ProtoMessage() {}
 
 func (x *DiffPage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[58]
+	mi := &file_layouts_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3953,7 +4057,7 @@ func (x *DiffPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffPage.ProtoReflect.Descriptor instead.
 func (*DiffPage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{58}
+	return file_layouts_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DiffPage) GetChanged() []*Range {
@@ -3972,7 +4076,7 @@ type FileRequest struct {
 
 func (x *FileRequest) Reset() {
 	*x = FileRequest{}
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3984,7 +4088,7 @@ func (x *FileRequest) String() string {
 func (*FileRequest) ProtoMessage() {}
 
 func (x *FileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[59]
+	mi := &file_layouts_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3997,7 +4101,7 @@ func (x *FileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileRequest.ProtoReflect.Descriptor instead.
 func (*FileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{59}
+	return file_layouts_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *FileRequest) GetPath() []byte {
@@ -4027,7 +4131,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4039,7 +4143,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[60]
+	mi := &file_layouts_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4052,7 +4156,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{60}
+	return file_layouts_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *File) GetPath() []byte {
@@ -4148,7 +4252,7 @@ type FilePage struct {
 
 func (x *FilePage) Reset() {
 	*x = FilePage{}
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4160,7 +4264,7 @@ func (x *FilePage) String() string {
 func (*FilePage) ProtoMessage() {}
 
 func (x *FilePage) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[61]
+	mi := &file_layouts_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4173,7 +4277,7 @@ func (x *FilePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePage.ProtoReflect.Descriptor instead.
 func (*FilePage) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{61}
+	return file_layouts_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *FilePage) GetFiles() []*File {
@@ -4197,7 +4301,7 @@ type MakeFileRequest struct {
 
 func (x *MakeFileRequest) Reset() {
 	*x = MakeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4313,7 @@ func (x *MakeFileRequest) String() string {
 func (*MakeFileRequest) ProtoMessage() {}
 
 func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[62]
+	mi := &file_layouts_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4326,7 @@ func (x *MakeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeFileRequest.ProtoReflect.Descriptor instead.
 func (*MakeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{62}
+	return file_layouts_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *MakeFileRequest) GetMeta() *Meta {
@@ -4277,7 +4381,7 @@ type RemoveFileRequest struct {
 
 func (x *RemoveFileRequest) Reset() {
 	*x = RemoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4393,7 @@ func (x *RemoveFileRequest) String() string {
 func (*RemoveFileRequest) ProtoMessage() {}
 
 func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[63]
+	mi := &file_layouts_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4406,7 @@ func (x *RemoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveFileRequest.ProtoReflect.Descriptor instead.
 func (*RemoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{63}
+	return file_layouts_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RemoveFileRequest) GetMeta() *Meta {
@@ -4331,7 +4435,7 @@ type MoveFileRequest struct {
 
 func (x *MoveFileRequest) Reset() {
 	*x = MoveFileRequest{}
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4343,7 +4447,7 @@ func (x *MoveFileRequest) String() string {
 func (*MoveFileRequest) ProtoMessage() {}
 
 func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[64]
+	mi := &file_layouts_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4356,7 +4460,7 @@ func (x *MoveFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveFileRequest.ProtoReflect.Descriptor instead.
 func (*MoveFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{64}
+	return file_layouts_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *MoveFileRequest) GetMeta() *Meta {
@@ -4403,7 +4507,7 @@ type ChangeFileRequest struct {
 
 func (x *ChangeFileRequest) Reset() {
 	*x = ChangeFileRequest{}
-	mi := &file_layouts_proto_msgTypes[65]
+	mi := &file_layouts_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4415,7 +4519,7 @@ func (x *ChangeFileRequest) String() string {
 func (*ChangeFileRequest) ProtoMessage() {}
 
 func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[65]
+	mi := &file_layouts_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4428,7 +4532,7 @@ func (x *ChangeFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeFileRequest.ProtoReflect.Descriptor instead.
 func (*ChangeFileRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{65}
+	return file_layouts_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ChangeFileRequest) GetMeta() *Meta {
@@ -4490,7 +4594,7 @@ type AttributeRequest struct {
 
 func (x *AttributeRequest) Reset() {
 	*x = AttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[66]
+	mi := &file_layouts_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4606,7 @@ func (x *AttributeRequest) String() string {
 func (*AttributeRequest) ProtoMessage() {}
 
 func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[66]
+	mi := &file_layouts_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4619,7 @@ func (x *AttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeRequest.ProtoReflect.Descriptor instead.
 func (*AttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{66}
+	return file_layouts_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *AttributeRequest) GetPath() []byte {
@@ -4541,7 +4645,7 @@ type AttributeReply struct {
 
 func (x *AttributeReply) Reset() {
 	*x = AttributeReply{}
-	mi := &file_layouts_proto_msgTypes[67]
+	mi := &file_layouts_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4553,7 +4657,7 @@ func (x *AttributeReply) String() string {
 func (*AttributeReply) ProtoMessage() {}
 
 func (x *AttributeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[67]
+	mi := &file_layouts_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4566,7 +4670,7 @@ func (x *AttributeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributeReply.ProtoReflect.Descriptor instead.
 func (*AttributeReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{67}
+	return file_layouts_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *AttributeReply) GetValue() []byte {
@@ -4585,7 +4689,7 @@ type AttributesReply struct {
 
 func (x *AttributesReply) Reset() {
 	*x = AttributesReply{}
-	mi := &file_layouts_proto_msgTypes[68]
+	mi := &file_layouts_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4597,7 +4701,7 @@ func (x *AttributesReply) String() string {
 func (*AttributesReply) ProtoMessage() {}
 
 func (x *AttributesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[68]
+	mi := &file_layouts_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4610,7 +4714,7 @@ func (x *AttributesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttributesReply.ProtoReflect.Descriptor instead.
 func (*AttributesReply) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{68}
+	return file_layouts_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *AttributesReply) GetNames() [][]byte {
@@ -4635,7 +4739,7 @@ type ChangeAttributeRequest struct {
 
 func (x *ChangeAttributeRequest) Reset() {
 	*x = ChangeAttributeRequest{}
-	mi := &file_layouts_proto_msgTypes[69]
+	mi := &file_layouts_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4647,7 +4751,7 @@ func (x *ChangeAttributeRequest) String() string {
 func (*ChangeAttributeRequest) ProtoMessage() {}
 
 func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_layouts_proto_msgTypes[69]
+	mi := &file_layouts_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4660,7 +4764,7 @@ func (x *ChangeAttributeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAttributeRequest.ProtoReflect.Descriptor instead.
 func (*ChangeAttributeRequest) Descriptor() ([]byte, []int) {
-	return file_layouts_proto_rawDescGZIP(), []int{69}
+	return file_layouts_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ChangeAttributeRequest) GetMeta() *Meta {
@@ -4807,7 +4911,13 @@ const file_layouts_proto_rawDesc = "" +
 	"\x06holder\x18\x01 \x01(\rR\x06holder\"T\n" +
 	"\x0eRegrantRequest\x12\x16\n" +
 	"\x06holder\x18\x01 \x01(\rR\x06holder\x12*\n" +
-	"\x05range\x18\x02 \x01(\v2\x14.lunar.wire.v1.RangeR\x05range\"Q\n" +
+	"\x05range\x18\x02 \x01(\v2\x14.lunar.wire.v1.RangeR\x05range\"U\n" +
+	"\x0fDelegateRequest\x12\x16\n" +
+	"\x06holder\x18\x01 \x01(\rR\x06holder\x12*\n" +
+	"\x05range\x18\x02 \x01(\v2\x14.lunar.wire.v1.RangeR\x05range\"W\n" +
+	"\rDelegateReply\x12.\n" +
+	"\aextents\x18\x01 \x01(\v2\x14.lunar.wire.v1.GrantR\aextents\x12\x16\n" +
+	"\x06futile\x18\x02 \x01(\bR\x06futile\"Q\n" +
 	"\vImageStalls\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\x04R\x05image\x12,\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x14.lunar.wire.v1.RangeR\x06ranges\"\xd3\x01\n" +
@@ -5080,14 +5190,15 @@ const file_layouts_proto_rawDesc = "" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x16\n" +
 	"\x06remove\x18\x05 \x01(\bR\x06remove\x12\x16\n" +
 	"\x06create\x18\x06 \x01(\bR\x06create\x12\x16\n" +
-	"\x06exists\x18\a \x01(\bR\x06exists2\xb6\x15\n" +
+	"\x06exists\x18\a \x01(\bR\x06exists2\x80\x16\n" +
 	"\aLayouts\x12<\n" +
 	"\x04Link\x12\x17.lunar.wire.v1.LinkPing\x1a\x17.lunar.wire.v1.LinkPong(\x010\x01\x12=\n" +
 	"\aSession\x12\x17.lunar.wire.v1.FromNode\x1a\x15.lunar.wire.v1.ToNode(\x010\x01\x12H\n" +
 	"\x0eExchangeStalls\x12\x1a.lunar.wire.v1.StallReport\x1a\x1a.lunar.wire.v1.StallNotice\x12B\n" +
 	"\x06Attach\x12\x1c.lunar.wire.v1.AttachRequest\x1a\x1a.lunar.wire.v1.AttachReply\x12;\n" +
 	"\x06Detach\x12\x1c.lunar.wire.v1.DetachRequest\x1a\x13.lunar.wire.v1.Done\x12=\n" +
-	"\aRegrant\x12\x1d.lunar.wire.v1.RegrantRequest\x1a\x13.lunar.wire.v1.Done\x12E\n" +
+	"\aRegrant\x12\x1d.lunar.wire.v1.RegrantRequest\x1a\x13.lunar.wire.v1.Done\x12H\n" +
+	"\bDelegate\x12\x1e.lunar.wire.v1.DelegateRequest\x1a\x1c.lunar.wire.v1.DelegateReply\x12E\n" +
 	"\vAcknowledge\x12!.lunar.wire.v1.AcknowledgeRequest\x1a\x13.lunar.wire.v1.Done\x12<\n" +
 	"\x04Lock\x12\x1a.lunar.wire.v1.LockRequest\x1a\x18.lunar.wire.v1.LockReply\x12<\n" +
 	"\tAwaitLock\x12\x1a.lunar.wire.v1.LockRequest\x1a\x13.lunar.wire.v1.Done\x12D\n" +
@@ -5140,7 +5251,7 @@ func file_layouts_proto_rawDescGZIP() []byte {
 	return file_layouts_proto_rawDescData
 }
 
-var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_layouts_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_layouts_proto_goTypes = []any{
 	(*Done)(nil),                   // 0: lunar.wire.v1.Done
 	(*FromNode)(nil),               // 1: lunar.wire.v1.FromNode
@@ -5160,58 +5271,60 @@ var file_layouts_proto_goTypes = []any{
 	(*AttachReply)(nil),            // 15: lunar.wire.v1.AttachReply
 	(*DetachRequest)(nil),          // 16: lunar.wire.v1.DetachRequest
 	(*RegrantRequest)(nil),         // 17: lunar.wire.v1.RegrantRequest
-	(*ImageStalls)(nil),            // 18: lunar.wire.v1.ImageStalls
-	(*StallReport)(nil),            // 19: lunar.wire.v1.StallReport
-	(*StallNotice)(nil),            // 20: lunar.wire.v1.StallNotice
-	(*AcknowledgeRequest)(nil),     // 21: lunar.wire.v1.AcknowledgeRequest
-	(*Held)(nil),                   // 22: lunar.wire.v1.Held
-	(*LockRequest)(nil),            // 23: lunar.wire.v1.LockRequest
-	(*LockReply)(nil),              // 24: lunar.wire.v1.LockReply
-	(*FileHeld)(nil),               // 25: lunar.wire.v1.FileHeld
-	(*ClaimRequest)(nil),           // 26: lunar.wire.v1.ClaimRequest
-	(*ClaimReply)(nil),             // 27: lunar.wire.v1.ClaimReply
-	(*WriteBytesRequest)(nil),      // 28: lunar.wire.v1.WriteBytesRequest
-	(*CompareAndWriteRequest)(nil), // 29: lunar.wire.v1.CompareAndWriteRequest
-	(*CompareAndWriteReply)(nil),   // 30: lunar.wire.v1.CompareAndWriteReply
-	(*CopyRequest)(nil),            // 31: lunar.wire.v1.CopyRequest
-	(*MappedRequest)(nil),          // 32: lunar.wire.v1.MappedRequest
-	(*MappedReply)(nil),            // 33: lunar.wire.v1.MappedReply
-	(*CreateRequest)(nil),          // 34: lunar.wire.v1.CreateRequest
-	(*Progress)(nil),               // 35: lunar.wire.v1.Progress
-	(*DeleteRequest)(nil),          // 36: lunar.wire.v1.DeleteRequest
-	(*RenameRequest)(nil),          // 37: lunar.wire.v1.RenameRequest
-	(*ResizeRequest)(nil),          // 38: lunar.wire.v1.ResizeRequest
-	(*CloneRequest)(nil),           // 39: lunar.wire.v1.CloneRequest
-	(*ListRequest)(nil),            // 40: lunar.wire.v1.ListRequest
-	(*StatPage)(nil),               // 41: lunar.wire.v1.StatPage
-	(*StatRequest)(nil),            // 42: lunar.wire.v1.StatRequest
-	(*ImageStat)(nil),              // 43: lunar.wire.v1.ImageStat
-	(*RecoveredImage)(nil),         // 44: lunar.wire.v1.RecoveredImage
-	(*SpaceRequest)(nil),           // 45: lunar.wire.v1.SpaceRequest
-	(*SpaceReply)(nil),             // 46: lunar.wire.v1.SpaceReply
-	(*SnapshotRequest)(nil),        // 47: lunar.wire.v1.SnapshotRequest
-	(*SnapshotReply)(nil),          // 48: lunar.wire.v1.SnapshotReply
-	(*SnapshotsRequest)(nil),       // 49: lunar.wire.v1.SnapshotsRequest
-	(*SnapshotPage)(nil),           // 50: lunar.wire.v1.SnapshotPage
-	(*ImageSnapshot)(nil),          // 51: lunar.wire.v1.ImageSnapshot
-	(*DeleteSnapshotRequest)(nil),  // 52: lunar.wire.v1.DeleteSnapshotRequest
-	(*CloneSnapshotRequest)(nil),   // 53: lunar.wire.v1.CloneSnapshotRequest
-	(*ReplaceImageRequest)(nil),    // 54: lunar.wire.v1.ReplaceImageRequest
-	(*AdoptSnapshotRequest)(nil),   // 55: lunar.wire.v1.AdoptSnapshotRequest
-	(*RevertRequest)(nil),          // 56: lunar.wire.v1.RevertRequest
-	(*DiffRequest)(nil),            // 57: lunar.wire.v1.DiffRequest
-	(*DiffPage)(nil),               // 58: lunar.wire.v1.DiffPage
-	(*FileRequest)(nil),            // 59: lunar.wire.v1.FileRequest
-	(*File)(nil),                   // 60: lunar.wire.v1.File
-	(*FilePage)(nil),               // 61: lunar.wire.v1.FilePage
-	(*MakeFileRequest)(nil),        // 62: lunar.wire.v1.MakeFileRequest
-	(*RemoveFileRequest)(nil),      // 63: lunar.wire.v1.RemoveFileRequest
-	(*MoveFileRequest)(nil),        // 64: lunar.wire.v1.MoveFileRequest
-	(*ChangeFileRequest)(nil),      // 65: lunar.wire.v1.ChangeFileRequest
-	(*AttributeRequest)(nil),       // 66: lunar.wire.v1.AttributeRequest
-	(*AttributeReply)(nil),         // 67: lunar.wire.v1.AttributeReply
-	(*AttributesReply)(nil),        // 68: lunar.wire.v1.AttributesReply
-	(*ChangeAttributeRequest)(nil), // 69: lunar.wire.v1.ChangeAttributeRequest
+	(*DelegateRequest)(nil),        // 18: lunar.wire.v1.DelegateRequest
+	(*DelegateReply)(nil),          // 19: lunar.wire.v1.DelegateReply
+	(*ImageStalls)(nil),            // 20: lunar.wire.v1.ImageStalls
+	(*StallReport)(nil),            // 21: lunar.wire.v1.StallReport
+	(*StallNotice)(nil),            // 22: lunar.wire.v1.StallNotice
+	(*AcknowledgeRequest)(nil),     // 23: lunar.wire.v1.AcknowledgeRequest
+	(*Held)(nil),                   // 24: lunar.wire.v1.Held
+	(*LockRequest)(nil),            // 25: lunar.wire.v1.LockRequest
+	(*LockReply)(nil),              // 26: lunar.wire.v1.LockReply
+	(*FileHeld)(nil),               // 27: lunar.wire.v1.FileHeld
+	(*ClaimRequest)(nil),           // 28: lunar.wire.v1.ClaimRequest
+	(*ClaimReply)(nil),             // 29: lunar.wire.v1.ClaimReply
+	(*WriteBytesRequest)(nil),      // 30: lunar.wire.v1.WriteBytesRequest
+	(*CompareAndWriteRequest)(nil), // 31: lunar.wire.v1.CompareAndWriteRequest
+	(*CompareAndWriteReply)(nil),   // 32: lunar.wire.v1.CompareAndWriteReply
+	(*CopyRequest)(nil),            // 33: lunar.wire.v1.CopyRequest
+	(*MappedRequest)(nil),          // 34: lunar.wire.v1.MappedRequest
+	(*MappedReply)(nil),            // 35: lunar.wire.v1.MappedReply
+	(*CreateRequest)(nil),          // 36: lunar.wire.v1.CreateRequest
+	(*Progress)(nil),               // 37: lunar.wire.v1.Progress
+	(*DeleteRequest)(nil),          // 38: lunar.wire.v1.DeleteRequest
+	(*RenameRequest)(nil),          // 39: lunar.wire.v1.RenameRequest
+	(*ResizeRequest)(nil),          // 40: lunar.wire.v1.ResizeRequest
+	(*CloneRequest)(nil),           // 41: lunar.wire.v1.CloneRequest
+	(*ListRequest)(nil),            // 42: lunar.wire.v1.ListRequest
+	(*StatPage)(nil),               // 43: lunar.wire.v1.StatPage
+	(*StatRequest)(nil),            // 44: lunar.wire.v1.StatRequest
+	(*ImageStat)(nil),              // 45: lunar.wire.v1.ImageStat
+	(*RecoveredImage)(nil),         // 46: lunar.wire.v1.RecoveredImage
+	(*SpaceRequest)(nil),           // 47: lunar.wire.v1.SpaceRequest
+	(*SpaceReply)(nil),             // 48: lunar.wire.v1.SpaceReply
+	(*SnapshotRequest)(nil),        // 49: lunar.wire.v1.SnapshotRequest
+	(*SnapshotReply)(nil),          // 50: lunar.wire.v1.SnapshotReply
+	(*SnapshotsRequest)(nil),       // 51: lunar.wire.v1.SnapshotsRequest
+	(*SnapshotPage)(nil),           // 52: lunar.wire.v1.SnapshotPage
+	(*ImageSnapshot)(nil),          // 53: lunar.wire.v1.ImageSnapshot
+	(*DeleteSnapshotRequest)(nil),  // 54: lunar.wire.v1.DeleteSnapshotRequest
+	(*CloneSnapshotRequest)(nil),   // 55: lunar.wire.v1.CloneSnapshotRequest
+	(*ReplaceImageRequest)(nil),    // 56: lunar.wire.v1.ReplaceImageRequest
+	(*AdoptSnapshotRequest)(nil),   // 57: lunar.wire.v1.AdoptSnapshotRequest
+	(*RevertRequest)(nil),          // 58: lunar.wire.v1.RevertRequest
+	(*DiffRequest)(nil),            // 59: lunar.wire.v1.DiffRequest
+	(*DiffPage)(nil),               // 60: lunar.wire.v1.DiffPage
+	(*FileRequest)(nil),            // 61: lunar.wire.v1.FileRequest
+	(*File)(nil),                   // 62: lunar.wire.v1.File
+	(*FilePage)(nil),               // 63: lunar.wire.v1.FilePage
+	(*MakeFileRequest)(nil),        // 64: lunar.wire.v1.MakeFileRequest
+	(*RemoveFileRequest)(nil),      // 65: lunar.wire.v1.RemoveFileRequest
+	(*MoveFileRequest)(nil),        // 66: lunar.wire.v1.MoveFileRequest
+	(*ChangeFileRequest)(nil),      // 67: lunar.wire.v1.ChangeFileRequest
+	(*AttributeRequest)(nil),       // 68: lunar.wire.v1.AttributeRequest
+	(*AttributeReply)(nil),         // 69: lunar.wire.v1.AttributeReply
+	(*AttributesReply)(nil),        // 70: lunar.wire.v1.AttributesReply
+	(*ChangeAttributeRequest)(nil), // 71: lunar.wire.v1.ChangeAttributeRequest
 }
 var file_layouts_proto_depIdxs = []int32{
 	2,  // 0: lunar.wire.v1.FromNode.hello:type_name -> lunar.wire.v1.Hello
@@ -5223,126 +5336,130 @@ var file_layouts_proto_depIdxs = []int32{
 	8,  // 6: lunar.wire.v1.Recall.range:type_name -> lunar.wire.v1.Range
 	8,  // 7: lunar.wire.v1.Grant.range:type_name -> lunar.wire.v1.Range
 	8,  // 8: lunar.wire.v1.RegrantRequest.range:type_name -> lunar.wire.v1.Range
-	8,  // 9: lunar.wire.v1.ImageStalls.ranges:type_name -> lunar.wire.v1.Range
-	18, // 10: lunar.wire.v1.StallReport.stalls:type_name -> lunar.wire.v1.ImageStalls
-	18, // 11: lunar.wire.v1.StallNotice.stalls:type_name -> lunar.wire.v1.ImageStalls
-	12, // 12: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
-	22, // 13: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
-	22, // 14: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
-	25, // 15: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
-	25, // 16: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
-	12, // 17: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
-	12, // 18: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
-	12, // 19: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
-	12, // 20: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
-	8,  // 21: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
-	12, // 22: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
-	13, // 23: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 24: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 25: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 26: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 27: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
-	43, // 28: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
-	43, // 29: lunar.wire.v1.RecoveredImage.stat:type_name -> lunar.wire.v1.ImageStat
-	13, // 30: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	51, // 31: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
-	13, // 32: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 33: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 34: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 35: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 36: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
-	8,  // 37: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
-	60, // 38: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
-	13, // 39: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 40: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 41: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 42: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
-	13, // 43: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
-	3,  // 44: lunar.wire.v1.Layouts.Link:input_type -> lunar.wire.v1.LinkPing
-	1,  // 45: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
-	19, // 46: lunar.wire.v1.Layouts.ExchangeStalls:input_type -> lunar.wire.v1.StallReport
-	14, // 47: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
-	16, // 48: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
-	17, // 49: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
-	21, // 50: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
-	23, // 51: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
-	23, // 52: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
-	26, // 53: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
-	28, // 54: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
-	29, // 55: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
-	31, // 56: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
-	32, // 57: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
-	34, // 58: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
-	36, // 59: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
-	37, // 60: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
-	38, // 61: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
-	39, // 62: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
-	40, // 63: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
-	40, // 64: lunar.wire.v1.Layouts.ListRecovered:input_type -> lunar.wire.v1.ListRequest
-	42, // 65: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
-	45, // 66: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
-	47, // 67: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
-	49, // 68: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
-	52, // 69: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
-	53, // 70: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
-	56, // 71: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
-	54, // 72: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
-	55, // 73: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
-	57, // 74: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
-	59, // 75: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
-	59, // 76: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
-	62, // 77: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
-	63, // 78: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
-	64, // 79: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
-	65, // 80: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
-	66, // 81: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
-	59, // 82: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
-	69, // 83: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
-	4,  // 84: lunar.wire.v1.Layouts.Link:output_type -> lunar.wire.v1.LinkPong
-	6,  // 85: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
-	20, // 86: lunar.wire.v1.Layouts.ExchangeStalls:output_type -> lunar.wire.v1.StallNotice
-	15, // 87: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
-	0,  // 88: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
-	0,  // 89: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
-	0,  // 90: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
-	24, // 91: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
-	0,  // 92: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
-	27, // 93: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
-	0,  // 94: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
-	30, // 95: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
-	0,  // 96: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
-	33, // 97: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
-	35, // 98: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
-	0,  // 99: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
-	0,  // 100: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
-	0,  // 101: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
-	0,  // 102: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
-	41, // 103: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
-	44, // 104: lunar.wire.v1.Layouts.ListRecovered:output_type -> lunar.wire.v1.RecoveredImage
-	43, // 105: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
-	46, // 106: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
-	48, // 107: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
-	50, // 108: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
-	0,  // 109: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 110: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
-	0,  // 111: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
-	0,  // 112: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
-	0,  // 113: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
-	58, // 114: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
-	60, // 115: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
-	61, // 116: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
-	0,  // 117: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
-	0,  // 118: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 119: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
-	0,  // 120: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
-	67, // 121: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
-	68, // 122: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
-	0,  // 123: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
-	84, // [84:124] is the sub-list for method output_type
-	44, // [44:84] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	8,  // 9: lunar.wire.v1.DelegateRequest.range:type_name -> lunar.wire.v1.Range
+	10, // 10: lunar.wire.v1.DelegateReply.extents:type_name -> lunar.wire.v1.Grant
+	8,  // 11: lunar.wire.v1.ImageStalls.ranges:type_name -> lunar.wire.v1.Range
+	20, // 12: lunar.wire.v1.StallReport.stalls:type_name -> lunar.wire.v1.ImageStalls
+	20, // 13: lunar.wire.v1.StallNotice.stalls:type_name -> lunar.wire.v1.ImageStalls
+	12, // 14: lunar.wire.v1.LockRequest.call:type_name -> lunar.wire.v1.Call
+	24, // 15: lunar.wire.v1.LockRequest.want:type_name -> lunar.wire.v1.Held
+	24, // 16: lunar.wire.v1.FileHeld.held:type_name -> lunar.wire.v1.Held
+	27, // 17: lunar.wire.v1.ClaimRequest.held:type_name -> lunar.wire.v1.FileHeld
+	27, // 18: lunar.wire.v1.ClaimReply.lost:type_name -> lunar.wire.v1.FileHeld
+	12, // 19: lunar.wire.v1.WriteBytesRequest.call:type_name -> lunar.wire.v1.Call
+	12, // 20: lunar.wire.v1.CompareAndWriteRequest.call:type_name -> lunar.wire.v1.Call
+	12, // 21: lunar.wire.v1.CopyRequest.to:type_name -> lunar.wire.v1.Call
+	12, // 22: lunar.wire.v1.CopyRequest.from:type_name -> lunar.wire.v1.Call
+	8,  // 23: lunar.wire.v1.CopyRequest.range:type_name -> lunar.wire.v1.Range
+	12, // 24: lunar.wire.v1.MappedRequest.call:type_name -> lunar.wire.v1.Call
+	13, // 25: lunar.wire.v1.CreateRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 26: lunar.wire.v1.DeleteRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 27: lunar.wire.v1.RenameRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 28: lunar.wire.v1.ResizeRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 29: lunar.wire.v1.CloneRequest.meta:type_name -> lunar.wire.v1.Meta
+	45, // 30: lunar.wire.v1.StatPage.images:type_name -> lunar.wire.v1.ImageStat
+	45, // 31: lunar.wire.v1.RecoveredImage.stat:type_name -> lunar.wire.v1.ImageStat
+	13, // 32: lunar.wire.v1.SnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	53, // 33: lunar.wire.v1.SnapshotPage.snapshots:type_name -> lunar.wire.v1.ImageSnapshot
+	13, // 34: lunar.wire.v1.DeleteSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 35: lunar.wire.v1.CloneSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 36: lunar.wire.v1.ReplaceImageRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 37: lunar.wire.v1.AdoptSnapshotRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 38: lunar.wire.v1.RevertRequest.meta:type_name -> lunar.wire.v1.Meta
+	8,  // 39: lunar.wire.v1.DiffPage.changed:type_name -> lunar.wire.v1.Range
+	62, // 40: lunar.wire.v1.FilePage.files:type_name -> lunar.wire.v1.File
+	13, // 41: lunar.wire.v1.MakeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 42: lunar.wire.v1.RemoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 43: lunar.wire.v1.MoveFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 44: lunar.wire.v1.ChangeFileRequest.meta:type_name -> lunar.wire.v1.Meta
+	13, // 45: lunar.wire.v1.ChangeAttributeRequest.meta:type_name -> lunar.wire.v1.Meta
+	3,  // 46: lunar.wire.v1.Layouts.Link:input_type -> lunar.wire.v1.LinkPing
+	1,  // 47: lunar.wire.v1.Layouts.Session:input_type -> lunar.wire.v1.FromNode
+	21, // 48: lunar.wire.v1.Layouts.ExchangeStalls:input_type -> lunar.wire.v1.StallReport
+	14, // 49: lunar.wire.v1.Layouts.Attach:input_type -> lunar.wire.v1.AttachRequest
+	16, // 50: lunar.wire.v1.Layouts.Detach:input_type -> lunar.wire.v1.DetachRequest
+	17, // 51: lunar.wire.v1.Layouts.Regrant:input_type -> lunar.wire.v1.RegrantRequest
+	18, // 52: lunar.wire.v1.Layouts.Delegate:input_type -> lunar.wire.v1.DelegateRequest
+	23, // 53: lunar.wire.v1.Layouts.Acknowledge:input_type -> lunar.wire.v1.AcknowledgeRequest
+	25, // 54: lunar.wire.v1.Layouts.Lock:input_type -> lunar.wire.v1.LockRequest
+	25, // 55: lunar.wire.v1.Layouts.AwaitLock:input_type -> lunar.wire.v1.LockRequest
+	28, // 56: lunar.wire.v1.Layouts.ClaimLocks:input_type -> lunar.wire.v1.ClaimRequest
+	30, // 57: lunar.wire.v1.Layouts.WriteBytes:input_type -> lunar.wire.v1.WriteBytesRequest
+	31, // 58: lunar.wire.v1.Layouts.CompareAndWrite:input_type -> lunar.wire.v1.CompareAndWriteRequest
+	33, // 59: lunar.wire.v1.Layouts.Copy:input_type -> lunar.wire.v1.CopyRequest
+	34, // 60: lunar.wire.v1.Layouts.Mapped:input_type -> lunar.wire.v1.MappedRequest
+	36, // 61: lunar.wire.v1.Layouts.Create:input_type -> lunar.wire.v1.CreateRequest
+	38, // 62: lunar.wire.v1.Layouts.Delete:input_type -> lunar.wire.v1.DeleteRequest
+	39, // 63: lunar.wire.v1.Layouts.Rename:input_type -> lunar.wire.v1.RenameRequest
+	40, // 64: lunar.wire.v1.Layouts.Resize:input_type -> lunar.wire.v1.ResizeRequest
+	41, // 65: lunar.wire.v1.Layouts.Clone:input_type -> lunar.wire.v1.CloneRequest
+	42, // 66: lunar.wire.v1.Layouts.List:input_type -> lunar.wire.v1.ListRequest
+	42, // 67: lunar.wire.v1.Layouts.ListRecovered:input_type -> lunar.wire.v1.ListRequest
+	44, // 68: lunar.wire.v1.Layouts.Stat:input_type -> lunar.wire.v1.StatRequest
+	47, // 69: lunar.wire.v1.Layouts.Space:input_type -> lunar.wire.v1.SpaceRequest
+	49, // 70: lunar.wire.v1.Layouts.Snapshot:input_type -> lunar.wire.v1.SnapshotRequest
+	51, // 71: lunar.wire.v1.Layouts.Snapshots:input_type -> lunar.wire.v1.SnapshotsRequest
+	54, // 72: lunar.wire.v1.Layouts.DeleteSnapshot:input_type -> lunar.wire.v1.DeleteSnapshotRequest
+	55, // 73: lunar.wire.v1.Layouts.CloneSnapshot:input_type -> lunar.wire.v1.CloneSnapshotRequest
+	58, // 74: lunar.wire.v1.Layouts.Revert:input_type -> lunar.wire.v1.RevertRequest
+	56, // 75: lunar.wire.v1.Layouts.ReplaceImage:input_type -> lunar.wire.v1.ReplaceImageRequest
+	57, // 76: lunar.wire.v1.Layouts.AdoptSnapshot:input_type -> lunar.wire.v1.AdoptSnapshotRequest
+	59, // 77: lunar.wire.v1.Layouts.Diff:input_type -> lunar.wire.v1.DiffRequest
+	61, // 78: lunar.wire.v1.Layouts.GetFile:input_type -> lunar.wire.v1.FileRequest
+	61, // 79: lunar.wire.v1.Layouts.ListFolder:input_type -> lunar.wire.v1.FileRequest
+	64, // 80: lunar.wire.v1.Layouts.MakeFile:input_type -> lunar.wire.v1.MakeFileRequest
+	65, // 81: lunar.wire.v1.Layouts.RemoveFile:input_type -> lunar.wire.v1.RemoveFileRequest
+	66, // 82: lunar.wire.v1.Layouts.MoveFile:input_type -> lunar.wire.v1.MoveFileRequest
+	67, // 83: lunar.wire.v1.Layouts.ChangeFile:input_type -> lunar.wire.v1.ChangeFileRequest
+	68, // 84: lunar.wire.v1.Layouts.GetAttribute:input_type -> lunar.wire.v1.AttributeRequest
+	61, // 85: lunar.wire.v1.Layouts.ListAttributes:input_type -> lunar.wire.v1.FileRequest
+	71, // 86: lunar.wire.v1.Layouts.ChangeAttribute:input_type -> lunar.wire.v1.ChangeAttributeRequest
+	4,  // 87: lunar.wire.v1.Layouts.Link:output_type -> lunar.wire.v1.LinkPong
+	6,  // 88: lunar.wire.v1.Layouts.Session:output_type -> lunar.wire.v1.ToNode
+	22, // 89: lunar.wire.v1.Layouts.ExchangeStalls:output_type -> lunar.wire.v1.StallNotice
+	15, // 90: lunar.wire.v1.Layouts.Attach:output_type -> lunar.wire.v1.AttachReply
+	0,  // 91: lunar.wire.v1.Layouts.Detach:output_type -> lunar.wire.v1.Done
+	0,  // 92: lunar.wire.v1.Layouts.Regrant:output_type -> lunar.wire.v1.Done
+	19, // 93: lunar.wire.v1.Layouts.Delegate:output_type -> lunar.wire.v1.DelegateReply
+	0,  // 94: lunar.wire.v1.Layouts.Acknowledge:output_type -> lunar.wire.v1.Done
+	26, // 95: lunar.wire.v1.Layouts.Lock:output_type -> lunar.wire.v1.LockReply
+	0,  // 96: lunar.wire.v1.Layouts.AwaitLock:output_type -> lunar.wire.v1.Done
+	29, // 97: lunar.wire.v1.Layouts.ClaimLocks:output_type -> lunar.wire.v1.ClaimReply
+	0,  // 98: lunar.wire.v1.Layouts.WriteBytes:output_type -> lunar.wire.v1.Done
+	32, // 99: lunar.wire.v1.Layouts.CompareAndWrite:output_type -> lunar.wire.v1.CompareAndWriteReply
+	0,  // 100: lunar.wire.v1.Layouts.Copy:output_type -> lunar.wire.v1.Done
+	35, // 101: lunar.wire.v1.Layouts.Mapped:output_type -> lunar.wire.v1.MappedReply
+	37, // 102: lunar.wire.v1.Layouts.Create:output_type -> lunar.wire.v1.Progress
+	0,  // 103: lunar.wire.v1.Layouts.Delete:output_type -> lunar.wire.v1.Done
+	0,  // 104: lunar.wire.v1.Layouts.Rename:output_type -> lunar.wire.v1.Done
+	0,  // 105: lunar.wire.v1.Layouts.Resize:output_type -> lunar.wire.v1.Done
+	0,  // 106: lunar.wire.v1.Layouts.Clone:output_type -> lunar.wire.v1.Done
+	43, // 107: lunar.wire.v1.Layouts.List:output_type -> lunar.wire.v1.StatPage
+	46, // 108: lunar.wire.v1.Layouts.ListRecovered:output_type -> lunar.wire.v1.RecoveredImage
+	45, // 109: lunar.wire.v1.Layouts.Stat:output_type -> lunar.wire.v1.ImageStat
+	48, // 110: lunar.wire.v1.Layouts.Space:output_type -> lunar.wire.v1.SpaceReply
+	50, // 111: lunar.wire.v1.Layouts.Snapshot:output_type -> lunar.wire.v1.SnapshotReply
+	52, // 112: lunar.wire.v1.Layouts.Snapshots:output_type -> lunar.wire.v1.SnapshotPage
+	0,  // 113: lunar.wire.v1.Layouts.DeleteSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 114: lunar.wire.v1.Layouts.CloneSnapshot:output_type -> lunar.wire.v1.Done
+	0,  // 115: lunar.wire.v1.Layouts.Revert:output_type -> lunar.wire.v1.Done
+	0,  // 116: lunar.wire.v1.Layouts.ReplaceImage:output_type -> lunar.wire.v1.Done
+	0,  // 117: lunar.wire.v1.Layouts.AdoptSnapshot:output_type -> lunar.wire.v1.Done
+	60, // 118: lunar.wire.v1.Layouts.Diff:output_type -> lunar.wire.v1.DiffPage
+	62, // 119: lunar.wire.v1.Layouts.GetFile:output_type -> lunar.wire.v1.File
+	63, // 120: lunar.wire.v1.Layouts.ListFolder:output_type -> lunar.wire.v1.FilePage
+	0,  // 121: lunar.wire.v1.Layouts.MakeFile:output_type -> lunar.wire.v1.Done
+	0,  // 122: lunar.wire.v1.Layouts.RemoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 123: lunar.wire.v1.Layouts.MoveFile:output_type -> lunar.wire.v1.Done
+	0,  // 124: lunar.wire.v1.Layouts.ChangeFile:output_type -> lunar.wire.v1.Done
+	69, // 125: lunar.wire.v1.Layouts.GetAttribute:output_type -> lunar.wire.v1.AttributeReply
+	70, // 126: lunar.wire.v1.Layouts.ListAttributes:output_type -> lunar.wire.v1.AttributesReply
+	0,  // 127: lunar.wire.v1.Layouts.ChangeAttribute:output_type -> lunar.wire.v1.Done
+	87, // [87:128] is the sub-list for method output_type
+	46, // [46:87] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_layouts_proto_init() }
@@ -5359,14 +5476,14 @@ func file_layouts_proto_init() {
 		(*ToNode_Recall)(nil),
 		(*ToNode_Grant)(nil),
 	}
-	file_layouts_proto_msgTypes[65].OneofWrappers = []any{}
+	file_layouts_proto_msgTypes[67].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_layouts_proto_rawDesc), len(file_layouts_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   70,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

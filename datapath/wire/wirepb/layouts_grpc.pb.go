@@ -30,6 +30,7 @@ const (
 	Layouts_Attach_FullMethodName          = "/lunar.wire.v1.Layouts/Attach"
 	Layouts_Detach_FullMethodName          = "/lunar.wire.v1.Layouts/Detach"
 	Layouts_Regrant_FullMethodName         = "/lunar.wire.v1.Layouts/Regrant"
+	Layouts_Delegate_FullMethodName        = "/lunar.wire.v1.Layouts/Delegate"
 	Layouts_Acknowledge_FullMethodName     = "/lunar.wire.v1.Layouts/Acknowledge"
 	Layouts_Lock_FullMethodName            = "/lunar.wire.v1.Layouts/Lock"
 	Layouts_AwaitLock_FullMethodName       = "/lunar.wire.v1.Layouts/AwaitLock"
@@ -83,6 +84,8 @@ type LayoutsClient interface {
 	Detach(ctx context.Context, in *DetachRequest, opts ...grpc.CallOption) (*Done, error)
 	// Regrant asks again for a range that the holder has forgotten. The grants come on the session.
 	Regrant(ctx context.Context, in *RegrantRequest, opts ...grpc.CallOption) (*Done, error)
+	// Delegate asks for read delegations of the shared blocks in a range.
+	Delegate(ctx context.Context, in *DelegateRequest, opts ...grpc.CallOption) (*DelegateReply, error)
 	Acknowledge(ctx context.Context, in *AcknowledgeRequest, opts ...grpc.CallOption) (*Done, error)
 	// Lock has an owner hold just what the request says of a file, or changes nothing. AwaitLock, which changes nothing, returns
 	// when that is worth another try.
@@ -192,6 +195,16 @@ func (c *layoutsClient) Regrant(ctx context.Context, in *RegrantRequest, opts ..
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Done)
 	err := c.cc.Invoke(ctx, Layouts_Regrant_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *layoutsClient) Delegate(ctx context.Context, in *DelegateRequest, opts ...grpc.CallOption) (*DelegateReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DelegateReply)
+	err := c.cc.Invoke(ctx, Layouts_Delegate_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -618,6 +631,8 @@ type LayoutsServer interface {
 	Detach(context.Context, *DetachRequest) (*Done, error)
 	// Regrant asks again for a range that the holder has forgotten. The grants come on the session.
 	Regrant(context.Context, *RegrantRequest) (*Done, error)
+	// Delegate asks for read delegations of the shared blocks in a range.
+	Delegate(context.Context, *DelegateRequest) (*DelegateReply, error)
 	Acknowledge(context.Context, *AcknowledgeRequest) (*Done, error)
 	// Lock has an owner hold just what the request says of a file, or changes nothing. AwaitLock, which changes nothing, returns
 	// when that is worth another try.
@@ -684,6 +699,9 @@ func (UnimplementedLayoutsServer) Detach(context.Context, *DetachRequest) (*Done
 }
 func (UnimplementedLayoutsServer) Regrant(context.Context, *RegrantRequest) (*Done, error) {
 	return nil, status.Error(codes.Unimplemented, "method Regrant not implemented")
+}
+func (UnimplementedLayoutsServer) Delegate(context.Context, *DelegateRequest) (*DelegateReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Delegate not implemented")
 }
 func (UnimplementedLayoutsServer) Acknowledge(context.Context, *AcknowledgeRequest) (*Done, error) {
 	return nil, status.Error(codes.Unimplemented, "method Acknowledge not implemented")
@@ -890,6 +908,24 @@ func _Layouts_Regrant_Handler(srv interface{}, ctx context.Context, dec func(int
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LayoutsServer).Regrant(ctx, req.(*RegrantRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Layouts_Delegate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DelegateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayoutsServer).Delegate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layouts_Delegate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayoutsServer).Delegate(ctx, req.(*DelegateRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1479,6 +1515,10 @@ var Layouts_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Regrant",
 			Handler:    _Layouts_Regrant_Handler,
+		},
+		{
+			MethodName: "Delegate",
+			Handler:    _Layouts_Delegate_Handler,
 		},
 		{
 			MethodName: "Acknowledge",

@@ -55,5 +55,5 @@ func (s *Set) Restrict(extents []layout.Extent) []layout.Extent {
 	if s.l == nil {
 		return extents
 	}
-	return RestrictWrites(extents, s.l, IsHole)
+	return layout.RestrictWrites(extents, s.l, IsHole)
 }

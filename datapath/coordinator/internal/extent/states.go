@@ -42,23 +42,3 @@ func ForbidWrites(extents []layout.Extent) {
 		}
 	}
 }
-
-// RestrictWrites returns extents in which written blocks are Shared, unless writable accepts their
-// state in by. Those beyond the end of by are dropped.
-func RestrictWrites(extents []layout.Extent, by *layout.Layout, writable func(layout.State) bool) []layout.Extent {
-	out := make([]layout.Extent, 0, len(extents))
-	for _, e := range extents {
-		if e.State != layout.Written {
-			out = append(out, e)
-			continue
-		}
-		for in := range by.In(e.Range()) {
-			part := e.Clip(in.FileOff, in.End())
-			if !writable(in.State) {
-				part.State = layout.Shared
-			}
-			out = append(out, part)
-		}
-	}
-	return out
-}
