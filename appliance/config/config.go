@@ -112,6 +112,8 @@ type Engine struct {
 	// Locked I/O memory, 16–65536. 0 means 64 per ring, within 256–1024, capped at an eighth of the memory or cgroup
 	// limit, but at least 32.
 	BufferPoolMiB int `toml:"buffer_pool_mib"`
+	// Limit of the read cache, 16–1048576, or -1 for none. 0 means a 32nd of the memory or cgroup limit, up to 1024.
+	ReadCacheMiB int `toml:"read_cache_mib"`
 	// Timeout until disk I/O fails or is redirected, 1s–5m. A host's write fails only after the kernel returns it.
 	Deadline Duration `toml:"deadline"`
 	// normal, raised or auto. Raised lowers the I/O threads' nice value by 10, favoring hosts over API calls and

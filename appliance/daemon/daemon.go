@@ -32,6 +32,7 @@ import (
 	"lunar/appliance/service/hostpaths"
 	"lunar/appliance/service/stats"
 	"lunar/datapath/device"
+	"lunar/datapath/readcache"
 	"lunar/datapath/uring"
 	"lunar/datapath/wire/mux"
 	"lunar/internal/memory"
@@ -60,6 +61,7 @@ type Daemon struct {
 
 	db           *cluster.DB
 	engine       *uring.Engine
+	readCache    *readcache.Store // nil without one
 	front        *iscsi.Server
 	hostHistory  *hostpaths.History
 	fabric       *networks.Fabric
@@ -166,6 +168,7 @@ func (d *Daemon) openEngine(context.Context) (err error) {
 	d.log.Debug("I/O threads", "rings", o.Rings, "priority_steps", o.Priority)
 	d.tracing = stats.NewTracing(d.config.Trace, o.Rings, d.post)
 	o.Clock = d.tracing.RingClock
+	d.readCache = readcache.New(int64(e.CacheMiB(memory.Total()))<<20, d.log)
 	d.engine, err = uring.Open(o) //nolint:contextcheck // an engine outlives the call that opens it
 	return err
 }
@@ -386,7 +389,11 @@ func (d *Daemon) closeEngine(ctx context.Context) error {
 	}
 	ctx, cancel := stopContext(ctx, drainLimit)
 	defer cancel()
-	return d.engine.Close(ctx)
+	if err := d.engine.Close(ctx); err != nil {
+		return err // a lane may still use the read cache
+	}
+	d.readCache.Close()
+	return nil
 }
 
 // awaitOthers keeps the database running for other nodes that stop at the same time, unless ctx has

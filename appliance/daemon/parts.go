@@ -193,7 +193,8 @@ func (d *Daemon) buildCore(p *nodeParts) {
 	})
 	p.attacher = volumes.NewAttacher(volumes.AttacherDeps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Shutdown: d.shutdown,
-		Storage: d.config.Storage, FenceAgent: d.agentOptions(p.fenceStore),
+		ReadCache: d.readCache,
+		Storage:   d.config.Storage, FenceAgent: d.agentOptions(p.fenceStore),
 		InFlight: time.Duration(d.config.Fence.InFlight), VolumeClock: d.tracing.VolumeClock(),
 		OpenReservations: openReservations, Changes: p.changes, Events: p.events,
 		Membership: p.membership, Volumes: p.volumes, Mirrors: p.mirrors,
@@ -228,6 +229,7 @@ func (d *Daemon) buildServing(p *nodeParts) {
 	p.membership.AfterDrain(p.exports.RenewReservations) // the other nodes have reset LUNs without waiting for this node
 	p.failover = failover.NewManager(failover.Deps{
 		Node: d.config.Node.Name, Log: d.log, DB: d.db, Engine: d.engine, Counters: &d.counters,
+		ReadCache:      d.readCache,
 		SharesKernel:   d.config.Storage.SharedKernel,
 		RebalanceAfter: time.Duration(d.config.Cluster.RebalanceAfter), Events: p.events,
 		Membership: p.membership, Volumes: p.volumes, Holds: p.holds, Attacher: p.attacher,

@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/node/peers"
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/readcache"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
 	"lunar/datapath/wire"
@@ -37,6 +38,7 @@ type Deps struct {
 	Log            *slog.Logger
 	DB             *cluster.DB
 	Engine         *uring.Engine
+	ReadCache      *readcache.Store // may be nil
 	Counters       *events.Counters
 	SharesKernel   bool          // several nodes run on one machine
 	RebalanceAfter time.Duration // 0 turns rebalancing off

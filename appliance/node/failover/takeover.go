@@ -174,6 +174,10 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		},
 		Failed: func(err error) { pt.stopOwnTerm("the coordinator cannot continue: " + err.Error()) },
 
+		ReadCache:         pt.mgr.deps.ReadCache,
+		SoleWriter:        record.Mirrored(),
+		RemoteDelegations: func() bool { return true },
+
 		ProtectThick:    true,
 		CopyBeforeWrite: func() bool { return pt.mgr.useCopyBeforeWrite(own.ctx, pt.v) },
 		Repaired:        record.Repaired,

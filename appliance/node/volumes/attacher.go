@@ -17,6 +17,7 @@ import (
 	"lunar/appliance/node/operation"
 	"lunar/datapath/device"
 	"lunar/datapath/protocol"
+	"lunar/datapath/readcache"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
 	"lunar/internal/clock"
@@ -28,6 +29,7 @@ type AttacherDeps struct {
 	Log              *slog.Logger
 	DB               *cluster.DB
 	Engine           *uring.Engine
+	ReadCache        *readcache.Store // may be nil
 	Shutdown         *operation.Shutdown
 	Storage          config.Storage
 	FenceAgent       fence.AgentOptions
@@ -105,10 +107,15 @@ func (attacher *Attacher) attachDevice(
 		ID: r.ID, Name: r.Name, Node: protocol.NodeID(attacher.deps.Node), Device: dev, Engine: attacher.deps.Engine,
 		Log: attacher.deps.Log, Verify: att.lun.verify, Unreadable: unreadable,
 		Fenced: func(err error) { attacher.deps.Membership.ReportFenced(r.ID, err) }, Clock: attacher.deps.VolumeClock,
+		ReadCache: attacher.deps.ReadCache,
 	})
 	if err != nil {
 		att.unguard()
 		return nil, errors.Join(err, att.Fencer.close(ctx))
+	}
+	att.IO.SetCachedBlocks(volume.CacheShared)
+	if r.Mirrored() || len(attacher.deps.Membership.Others()) == 0 {
+		att.IO.SetCachedBlocks(volume.CacheAll)
 	}
 	return att, nil
 }
