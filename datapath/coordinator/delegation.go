@@ -76,7 +76,6 @@ func (d *readDelegator) isPossible(id protocol.HolderID) (possible, remote bool)
 	if im.closed || im.lanes == nil {
 		return false, false
 	}
-	d.account()
 	h, attached := im.holders[id]
 	mayShare := im.layout.Bytes(layout.Shared) > 0 || !im.load.left.IsEmpty()
 	return attached && mayShare && !im.readOnly && im.filledBy == nil && !im.c.withheld.Load() &&
@@ -139,32 +138,52 @@ func (d *readDelegator) appendShared(extents, onDisk []layout.Extent, r layout.R
 }
 
 // account updates the image's part of delegationMemory. The caller holds image.mu.
-func (d *readDelegator) account() { d.setMemory(d.im.table.DelegationMemory()) }
-
-func (d *readDelegator) setMemory(bytes int64) {
-	delegationMemory.Add(bytes - d.memory)
-	d.memory = bytes
+func (d *readDelegator) account() {
+	bytes := d.im.table.DelegationMemory()
+	if d.im.lanes == nil || d.im.lanes.closed.Load() {
+		bytes = 0
+	}
+	if bytes != d.memory {
+		delegationMemory.Add(bytes - d.memory)
+		d.memory = bytes
+	}
 }
 
-// recallUnshared recalls the delegated blocks of window that are shared no longer, so that they can be granted for
-// writing. The caller holds no range of the image.
-func (d *readDelegator) recallUnshared(ctx context.Context, window layout.Range) error {
-	var span layout.Range
-	d.im.mu.Lock()
-	if d.im.table.Delegated(window) {
-		for e := range d.im.layout.In(window) {
-			if e.State != layout.Written || !d.im.table.Delegated(e.Range()) {
-				continue
-			}
-			if span.Len == 0 {
-				span.Off = e.FileOff
-			}
-			span.Len = e.End() - span.Off
+// withholdsWriting reports whether r has blocks that would be writable without their delegation. The caller holds
+// image.mu.
+func (d *readDelegator) withholdsWriting(r layout.Range) bool {
+	if !d.im.table.Delegated(r) {
+		return false
+	}
+	for e := range d.im.layout.In(r) {
+		if e.State == layout.Written && d.im.table.Delegated(e.Range()) {
+			return true
 		}
 	}
-	d.im.mu.Unlock()
-	if span.Len == 0 {
-		return nil
+	return false
+}
+
+// unsharedRecallStep bounds the bytes whose I/O waits for one step of recallUnshared.
+const unsharedRecallStep = 8 << 20
+
+// recallUnshared recalls the delegated blocks of window that are shared no longer, so that they can be granted for
+// writing. It gives up rather than wait for a slow disk, because a write recalls what is left. The caller holds no range
+// of the image.
+func (d *readDelegator) recallUnshared(ctx context.Context, window layout.Range) {
+	ctx = context.WithValue(ctx, optionalWork{}, true)
+	for at := protocol.Regions(window).Off; at < window.End(); at += unsharedRecallStep {
+		step := layout.Range{Off: at, Len: unsharedRecallStep}
+		d.im.mu.Lock()
+		due := d.withholdsWriting(step)
+		d.im.mu.Unlock()
+		if !due {
+			continue
+		}
+		limited, cancel := context.WithTimeout(ctx, protocol.StallAge)
+		err := d.im.change(limited, step, func() (effect.Kind, error) { return effect.None, nil })
+		cancel()
+		if err != nil {
+			return
+		}
 	}
-	return d.im.change(ctx, protocol.Regions(span), func() (effect.Kind, error) { return effect.None, nil })
 }

@@ -230,6 +230,11 @@ func (rg *remoteGrants) ungrantable(r layout.Range) (runs []layout.Range) {
 // recall recalls the regions of r from the remote holders before an allocation, and ends their read delegations.
 func (rg *remoteGrants) recall(ctx context.Context, r layout.Range) error {
 	op := &protocol.Op{Range: r, Change: true, Recalls: protocol.FromOthers}
+	rg.im.mu.Lock()
+	if regions := protocol.Regions(r); rg.im.delegator.withholdsWriting(regions) {
+		op.Range = regions // so that the local holder may write all of them afterwards
+	}
+	rg.im.mu.Unlock()
 	if err := rg.im.locks.acquire(ctx, op); err != nil {
 		return err
 	}

@@ -74,7 +74,7 @@ func (l *laneFile) close() error {
 	l.im.cached.scope.Close()
 	l.im.mu.Lock()
 	l.im.addresses.forget(protocol.Everywhere)
-	l.im.delegator.setMemory(0)
+	l.im.delegator.account()
 	l.im.mu.Unlock()
 	l.closeOnce.Do(func() { l.err = errors.Join(l.uring.Close(), l.os.Close()) })
 	return l.err

@@ -46,9 +46,7 @@ func (im *image) findUnshared(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := im.delegator.recallUnshared(ctx, window); err != nil {
-			return err
-		}
+		im.delegator.recallUnshared(ctx, window)
 	}
 	return nil
 }

@@ -17,8 +17,10 @@ import (
 const (
 	// delegationWindow is the number of bytes that one request asks for.
 	delegationWindow = 128 << 20
-	// delegationPause is the time after which a window may be requested again.
-	delegationPause = 10 * time.Second
+	// delegationPause is the time after which a window may be requested again. It doubles, up to maxDelegationPause,
+	// while changes keep recalling the image's delegations, because each recall delays a write.
+	delegationPause    = 10 * time.Second
+	maxDelegationPause = 10 * time.Minute
 	// delegationLimit bounds the wait for an answer.
 	delegationLimit = 5 * time.Second
 	// maxDelegationRequests bounds a volume's requests in flight. Each image has at most one.
@@ -38,6 +40,8 @@ type imageDelegations struct {
 	requesting atomic.Bool
 	requested  [4]atomic.Uint64 // a bit for each window that was requested lately; distant windows share one
 	expiry     *time.Timer      // clears requested; nil unless it is running
+	pause      time.Duration    // of the latest expiry
+	recalled   bool             // a change has recalled a delegation since that was started
 }
 
 // covering returns the delegated extents if they have all of r, or else nil.
@@ -67,6 +71,7 @@ func (im *Image) loseDelegationsLocked(r layout.Range) {
 	if before == d.held.Extents() {
 		return
 	}
+	d.recalled = r != protocol.Everywhere
 	if d.held.Extents() == nil {
 		d.scope.Store(nil)
 		scope.Close()
@@ -132,12 +137,21 @@ func (im *Image) requestDelegations(off int64) {
 	defer cancel()
 	ctx, done := t.begin(ctx)
 	defer done()
-	window := layout.Range{Off: off / delegationWindow * delegationWindow, Len: delegationWindow}
-	answer, err := a.coordinator.Delegate(ctx, a.call, a.holder, window)
+	answer, err := a.coordinator.Delegate(ctx, a.call, a.holder, im.delegations.rangeToRequest(off))
 	if err != nil {
 		answer = protocol.Delegation{Futile: true}
 	}
 	im.acceptDelegations(a, request, answer)
+}
+
+// rangeToRequest returns the window around off. If the window has delegations already, it returns only the part from
+// off on, because an answer may cover only the start of a fragmented range.
+func (d *imageDelegations) rangeToRequest(off int64) layout.Range {
+	window := layout.Range{Off: off / delegationWindow * delegationWindow, Len: delegationWindow}
+	if l := d.extents.Load(); l == nil || l.Is(window, func(s layout.State) bool { return s != layout.Shared }) {
+		return window
+	}
+	return protocol.Regions(layout.Range{Off: off, Len: window.End() - off})
 }
 
 // beginDelegationRequest returns the attachment through which a request is sent, or nil if there is none. Whatever ends
@@ -160,13 +174,18 @@ func (im *Image) beginDelegationRequest(off int64) (t *term, a *imageAttachment,
 	return t, a, d.held.Request()
 }
 
-// expireRequestsLocked makes sure that all windows can be requested again within delegationPause. The caller holds mu.
+// expireRequestsLocked makes sure that all windows can be requested again after a pause. The caller holds mu.
 func (im *Image) expireRequestsLocked() {
 	d := &im.delegations
 	if d.expiry != nil {
 		return
 	}
-	d.expiry = time.AfterFunc(delegationPause, func() {
+	if !d.recalled {
+		d.pause = 0
+	}
+	d.pause = min(max(2*d.pause, delegationPause), maxDelegationPause)
+	d.recalled = false
+	d.expiry = time.AfterFunc(d.pause, func() {
 		im.mu.Lock()
 		defer im.mu.Unlock()
 		d.expiry = nil
