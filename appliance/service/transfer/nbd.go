@@ -80,11 +80,8 @@ func (x *transferExport) Read(ctx context.Context, p []byte, off int64) error {
 
 // Write implements nbd.Export.
 func (x *transferExport) Write(ctx context.Context, p []byte, off int64, fua bool) error {
-	err := x.withBuffer(ctx, len(p), func() (int, error) {
-		if err := x.t.spend(ctx, int64(len(p))); err != nil {
-			return 0, err
-		}
-		return x.image.WriteAt(p, off)
+	err := x.t.spend(ctx, int64(len(p)), func() error {
+		return x.withBuffer(ctx, len(p), func() (int, error) { return x.image.WriteAt(p, off) })
 	})
 	if err != nil {
 		return err

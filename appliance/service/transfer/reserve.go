@@ -27,14 +27,18 @@ func (t *imageTransfer) room(ctx context.Context, needed int64) (int64, error) {
 		"delete images, or enlarge the LUN and run `lunarctl volume grow`; nothing was imported")
 }
 
-// spend accounts for a write of n bytes. An NBD client sees a refusal as ENOSPC.
-func (t *imageTransfer) spend(ctx context.Context, n int64) error {
+// spend calls write, which stores n bytes, unless that may cut into the reserve. An NBD client sees a refusal as
+// ENOSPC.
+func (t *imageTransfer) spend(ctx context.Context, n int64, write func() error) error {
 	if t.request.Thick {
-		return nil
+		return write()
 	}
-	err := t.space.Spend(max(n, t.v.AllocationUnit()), func(n int64) (int64, error) { return t.room(ctx, n) })
-	if api.CodeOf(err) == api.Full {
-		return fmt.Errorf("%w: %w", unix.ENOSPC, err)
+	room := func(needed int64) (int64, error) {
+		free, err := t.room(ctx, needed)
+		if api.CodeOf(err) == api.Full {
+			return 0, fmt.Errorf("%w: %w", unix.ENOSPC, err)
+		}
+		return free, err
 	}
-	return err
+	return t.space.Spend(max(n, t.v.AllocationUnit()), room, write)
 }

@@ -36,7 +36,6 @@ type rangeCopier struct {
 	checkpoint func(ctx context.Context, position int64) error
 
 	space     images.SpaceAllowance
-	unwritten atomic.Int64 // bytes that have been allowed, and take no space yet
 	unflushed atomic.Bool
 }
 
@@ -121,18 +120,16 @@ func (c *rangeCopier) saveUpTo(ctx context.Context, position int64) error {
 }
 
 func (c *rangeCopier) copyPiece(ctx context.Context, p copyPiece) (err error) {
-	write, bytes := func() error { return c.to.Discard(p.Off, p.Len) }, int64(0)
-	if !p.hole {
-		write, bytes = func() error { return c.from.CopyTo(c.to, p.Off, int(p.Len)) }, p.Len
+	var bytes int64
+	if p.hole {
+		err = whileBusy(ctx, func() error { return c.to.Discard(p.Off, p.Len) })
+	} else {
+		bytes = p.Len
 		room := func(needed int64) (int64, error) { return c.room(ctx, needed) }
-		takes := max(bytes, c.attempt.to.volume.AllocationUnit())
-		if err := c.space.Spend(takes, room); err != nil {
-			return err
-		}
-		c.unwritten.Add(takes)
-		defer c.unwritten.Add(-takes)
+		err = c.space.Spend(max(bytes, c.attempt.to.volume.AllocationUnit()), room, func() error {
+			return whileBusy(ctx, func() error { return c.from.CopyTo(c.to, p.Off, int(p.Len)) })
+		})
 	}
-	err = whileBusy(ctx, write)
 	c.unflushed.Store(true)
 	if errors.Is(err, unix.ENOSPC) {
 		return fatal("volume %s is full", c.attempt.to.volume.Name())
@@ -170,14 +167,13 @@ func (c *rangeCopier) room(ctx context.Context, needed int64) (int64, error) {
 	a := c.attempt
 	var free, reserve, room int64
 	enough, err := filesystem.AwaitFreeSpace(ctx, func() (bool, error) {
-		underWay := max(maxInFlight, c.unwritten.Load())
 		space, err := a.to.io.Space(ctx)
 		if err != nil {
 			return false, err
 		}
 		free = space.Free
 		reserve = images.Reserve(space.Size)
-		room = free - reserve - underWay
+		room = free - reserve - maxInFlight // a margin, since other copies have writes in flight too
 		return room >= needed, nil
 	})
 	if err != nil {

@@ -157,11 +157,8 @@ func (k *workSink) ReadAt(ctx context.Context, p []byte, off int64) error {
 // WriteAt implements stream.Sink.
 func (k *workSink) WriteAt(ctx context.Context, p []byte, off int64) error {
 	return k.use(ctx, func(im *volume.Image) error {
-		return k.session.work.withBuffer(ctx, len(p), func() (int, error) {
-			if err := k.session.spend(ctx, int64(len(p))); err != nil {
-				return 0, err
-			}
-			return im.WriteAt(p, off)
+		return k.session.spend(ctx, int64(len(p)), func() error {
+			return k.session.work.withBuffer(ctx, len(p), func() (int, error) { return im.WriteAt(p, off) })
 		})
 	})
 }

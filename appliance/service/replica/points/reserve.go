@@ -13,11 +13,11 @@ func (g *groupVolume) room(ctx context.Context, needed int64) (int64, error) {
 		"at the standby, grow the volume, or shorten the retention: lunarctl replica set "+g.Name+" --keep RETENTION")
 }
 
-// spend refuses a write of n bytes that may cut into the reserve.
-func (s *Session) spend(ctx context.Context, n int64) error {
+// spend calls write, which stores n bytes, unless that may cut into the reserve.
+func (s *Session) spend(ctx context.Context, n int64, write func() error) error {
 	g := s.work.groupVolume
 	room := func(needed int64) (int64, error) { return g.room(ctx, needed) }
-	return s.space.Spend(max(n, g.volume.AllocationUnit()), room)
+	return s.space.Spend(max(n, g.volume.AllocationUnit()), room, write)
 }
 
 // Room implements roles.Volume.
