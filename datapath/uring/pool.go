@@ -151,6 +151,10 @@ func classOf(n int) int {
 	return bits.Len(uint(n-1)) - minClass
 }
 
+// BufferSize returns the capacity of the buffer that a Pool hands out for n bytes: the least power of two that is at
+// least n and PageSize.
+func BufferSize(n int) int { return PageSize << classOf(n) }
+
 // Get returns a buffer of n bytes with undefined content and the capacity of its class. It returns
 // nil if n is negative or above MaxBuffer, or if the pool is exhausted. The caller owns the buffer
 // until Put.

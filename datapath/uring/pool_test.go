@@ -30,6 +30,9 @@ func TestPoolClasses(t *testing.T) {
 		if len(b) != c.n || cap(b) != c.capacity {
 			t.Errorf("Get(%d): length %d, capacity %d", c.n, len(b), cap(b))
 		}
+		if size := uring.BufferSize(c.n); size != c.capacity {
+			t.Errorf("BufferSize(%d) is %d", c.n, size)
+		}
 		if at := uintptr(unsafe.Pointer(unsafe.SliceData(b))); at%uring.PageSize != 0 {
 			t.Errorf("Get(%d) at %#x", c.n, at)
 		}

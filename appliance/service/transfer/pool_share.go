@@ -2,7 +2,6 @@ package transfer
 
 import (
 	"context"
-	"math/bits"
 	"slices"
 	"sync"
 
@@ -38,7 +37,7 @@ func newPoolShare(poolBytes int64) *poolShare {
 
 // acquire waits until a transfer of v may take a buffer for n bytes. At worst, it waits for the other requests of v.
 func (s *poolShare) acquire(ctx context.Context, v *volumes.Volume, n int) (release func(), err error) {
-	size := int64(1) << bits.Len(uint(min(max(n, uring.PageSize), uring.MaxBuffer)-1)) // as the pool rounds it
+	size := int64(uring.BufferSize(min(n, uring.MaxBuffer)))
 	r := &bufferRequest{v, size, make(chan struct{})}
 	s.change(func() { s.waiting = append(s.waiting, r) })
 	release = func() {

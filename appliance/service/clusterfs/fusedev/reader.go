@@ -3,10 +3,11 @@ package fusedev
 import (
 	"fmt"
 	"math"
-	"math/bits"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
+
+	"lunar/datapath/uring"
 )
 
 // The kernel has one queue of requests, and would wake every lane that watched it. So only the first of Options.Lanes
@@ -24,7 +25,7 @@ const (
 )
 
 // costOf returns the load of a transfer of n bytes, which is at least the size of its buffer.
-func costOf(n int) int { return 1 << bits.Len(uint(max(n, minCost)-1)) }
+func costOf(n int) int { return uring.BufferSize(max(n, minCost)) }
 
 // laneReader reads requests on one lane, and serves their transfers there.
 type laneReader struct {
