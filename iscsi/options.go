@@ -13,6 +13,9 @@ import (
 // ErrOptions means that an option is invalid; the message names the field.
 var ErrOptions = errors.New("iscsi: invalid options")
 
+// DefaultConnectionBytes is the default of Options.ConnectionBytes.
+const DefaultConnectionBytes = 16 << 20
+
 // Options configure a Server. Lanes and Buffers are required; the rest has defaults.
 type Options struct {
 	Lanes   []Lane
@@ -87,7 +90,7 @@ func (o *Options) setDefaults() {
 	setDefault(&o.MaxConnections, 1024)
 	setDefault(&o.MaxPending, 256)
 	setDefault(&o.QueueDepth, 128)
-	setDefault(&o.ConnectionBytes, 16<<20)
+	setDefault(&o.ConnectionBytes, DefaultConnectionBytes)
 	setDefault(&o.LendMin, 64<<10)
 	setDefault(&o.LendBytes, 128<<20)
 	setDefault(&o.ReceiveBuffer, 64<<10)

@@ -7,10 +7,11 @@ import (
 
 	"lunar/appliance/node/volumes"
 	"lunar/datapath/uring"
+	"lunar/iscsi"
 )
 
 // leastHostSpare is what package iscsi's dividePool lends to hosts beyond three quarters of a pool of 64 MiB or more.
-const leastHostSpare = 16 << 20
+const leastHostSpare = iscsi.DefaultConnectionBytes
 
 // poolShare bounds the buffers that all transfers take from the engine's pool, to those that hosts leave. A stalled
 // volume keeps its buffers. So a volume can take only half of what the others leave, and can always take
