@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"lunar/datapath/filesystem"
 	"lunar/internal/hugepages"
 )
 
@@ -26,7 +27,7 @@ type Buffer struct {
 func newBuffer() Buffer {
 	memory, unmap, err := hugepages.Map(BufferSize)
 	if err != nil { // the heap may still have room
-		return Buffer{Bytes: make([]byte, BufferSize), unmap: func() {}}
+		return Buffer{Bytes: filesystem.AlignedBuffer(BufferSize), unmap: func() {}}
 	}
 	return Buffer{Bytes: memory[:BufferSize:BufferSize], unmap: unmap}
 }
