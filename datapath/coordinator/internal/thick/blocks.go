@@ -32,9 +32,9 @@ func (r *Reserve) AllocateGrowth(f *os.File, from, to int64) (err error) {
 	if to <= from || !r.IsMarkedThick(f) {
 		return nil
 	}
-	if free := r.UnreservedBytes(); free < to-from {
-		return fmt.Errorf("%w: a thick image needs all %d added bytes, and %d are free",
-			filesystem.ErrNoSpace, to-from, free)
+	// Unlike CheckNewImage, this does not wait for freed space: the caller holds NamesMu or the end of an open image.
+	if err := r.checkUnreserved(to - from); err != nil {
+		return err
 	}
 	r.fs.Allocate(func() { err = filesystem.Preallocate(f, layout.Range{Off: from, Len: to - from}) })
 	if err != nil {
@@ -49,18 +49,26 @@ func (r *Reserve) CheckNewImage(ctx context.Context, o protocol.CreateOptions) e
 	if r.size.Load() == 0 || !o.Thick && !o.Eager {
 		return nil
 	}
-	var free int64
-	enough, err := filesystem.AwaitFreeSpace(ctx, func() (bool, error) {
-		if free = r.UnreservedBytes(); free >= o.Size {
+	var shortage error
+	_, err := filesystem.AwaitFreeSpace(ctx, func() (bool, error) {
+		if shortage = r.checkUnreserved(o.Size); shortage == nil {
 			return true, nil
 		}
 		r.fs.CrashPoint("no space for a new image")
 		return false, r.term.CheckActive(ctx)
 	})
-	if enough || err != nil {
+	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: a thick image needs all %d bytes, and %d are free", filesystem.ErrNoSpace, o.Size, free)
+	return shortage
+}
+
+// checkUnreserved returns ErrNoSpace unless a thick image may allocate n more bytes.
+func (r *Reserve) checkUnreserved(n int64) error {
+	if free := r.UnreservedBytes(); free < n {
+		return fmt.Errorf("%w: a thick image needs all %d new bytes, and %d are free", filesystem.ErrNoSpace, n, free)
+	}
+	return nil
 }
 
 // UnreservedBytes returns the free space that any image may have (FloorIsTheirs).
