@@ -28,11 +28,11 @@ type Window struct {
 // that offset begins anew. The windows vary in size, since a regular stride could otherwise hit every sample.
 // Extending a window before the stream has left it would let runs with gaps between them evade the samples.
 type Detector struct {
-	streams []stream // the most recently continued one first
+	streams []writeStream // the most recently continued one first
 	jitter  rand.PCG
 }
 
-type stream struct {
+type writeStream struct {
 	start    int64          // the end of the last known gap that has stayed open
 	end      int64          // of the highest write
 	prepared int64          // the end of the last range that Observe has returned
@@ -59,7 +59,7 @@ func (d *Detector) Observe(write layout.Range, w Window) layout.Range {
 }
 
 // record adds a write that continues the stream.
-func (s *stream) record(write layout.Range) {
+func (s *writeStream) record(write layout.Range) {
 	var open []layout.Range
 	keep := func(off, end int64) {
 		if off < end {
@@ -79,11 +79,11 @@ func (s *stream) record(write layout.Range) {
 	s.gaps = open
 }
 
-func (s *stream) length() int64 { return s.end - s.start }
+func (s *writeStream) length() int64 { return s.end - s.start }
 
 // take removes and returns the stream that write continues. If there is none, it makes room for a new stream, at the
 // expense of the shortest one in the older half, so that random writes do not displace a long stream.
-func (d *Detector) take(write layout.Range) stream {
+func (d *Detector) take(write layout.Range) writeStream {
 	slack := reorderedWrites * write.Len
 	for i, s := range d.streams {
 		if write.Off >= s.end-slack && write.Off <= max(s.end, s.prepared)+slack {
@@ -100,5 +100,5 @@ func (d *Detector) take(write layout.Range) stream {
 		}
 		d.streams = slices.Delete(d.streams, shortest, shortest+1)
 	}
-	return stream{start: write.Off, end: write.Off}
+	return writeStream{start: write.Off, end: write.Off}
 }
