@@ -4,7 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"sync/atomic"
 	"testing"
+
+	"golang.org/x/sync/errgroup"
 
 	"lunar/appliance/api"
 	"lunar/appliance/api/apitest"
@@ -60,6 +63,36 @@ func TestImportKeepsTheReserve(t *testing.T) {
 	}
 	order.Data = 0
 	apitest.WantRefusal(t, transfers.Transfer(ctx, order, fill), api.Full, "for its own images")
+}
+
+func TestConcurrentWritesOfAnImportKeepTheReserve(t *testing.T) {
+	const roomMiB, sizeMiB = 8, 24
+	b, ctx := newSiteNode(t, 1), t.Context()
+	b.leaveRoom(roomMiB << 20) // and less than 1 MiB more
+	transfers, data := b.daemon.parts.transfers, bytes.Repeat([]byte{1}, 1<<20)
+	var written atomic.Int64
+	fill := func(p api.TransferPoint) error {
+		image, err := transfers.Export(p.ID)
+		if err != nil {
+			return err
+		}
+		var writes errgroup.Group
+		for off := int64(0); off < p.Size; off += 1 << 20 {
+			writes.Go(func() error {
+				err := image.Write(ctx, data, off, false)
+				if err == nil {
+					written.Add(1)
+				}
+				return err
+			})
+		}
+		return cmp.Or(writes.Wait(), errors.New("all was written")) // or the transfer would wait for its end
+	}
+	order := api.Transfer{Image: "Volume1/new.img", Size: sizeMiB << 20}
+	apitest.WantRefusal(t, transfers.Transfer(ctx, order, fill), api.Full, "for its own images")
+	if n := written.Load(); n == 0 || n > roomMiB+1 {
+		t.Errorf("%d MiB were written with room for %d MiB", n, roomMiB)
+	}
 }
 
 func TestStatusListsMoves(t *testing.T) {
