@@ -99,7 +99,7 @@ func (im *image) giveUpInSteps(r layout.Range, change func(part layout.Range) er
 // punchHole frees the whole blocks of r. A thick image gets unwritten blocks instead.
 func (im *image) punchHole(r layout.Range) error {
 	punch := im.c.fs.PunchHole
-	if im.c.reserve.IsMarkedThick(im.file) {
+	if im.isMarkedThick() {
 		punch = im.c.fs.PunchAndPreallocate
 	}
 	return im.giveUpInSteps(r, func(part layout.Range) error {

@@ -60,7 +60,7 @@ func (s *rangeCopy) check() error {
 		return fmt.Errorf("%w: %s cannot share blocks here", ErrUnsupported, c.fs.Type())
 	case s.source.view != nil:
 		return fmt.Errorf("%w: a copy-before-write snapshot cannot share a range of its blocks", ErrUnsupported)
-	case c.reserve.IsMarkedThick(s.source.file) || c.reserve.IsMarkedThick(s.target.file):
+	case s.source.isMarkedThick() || s.target.isMarkedThick():
 		return fmt.Errorf("%w: a thick image keeps its blocks to itself", ErrUnsupported)
 	case (s.r.Off|s.at.Off|s.r.Len)&(c.fs.BlockSize()-1) != 0:
 		return errUnaligned

@@ -102,6 +102,31 @@ func TestThickImageKeepsDiscardedBlocks(t *testing.T) {
 	}
 }
 
+// The coordinator keeps the mark with an open image, and has to notice when it changes.
+func TestUnmapFollowsTheMarkOfAnOpenImage(t *testing.T) {
+	v := newThickVolume(t)
+	var off int64
+	wantFreed := func(when string, want bool) {
+		t.Helper()
+		before, err := v.Stat(ctx, "a")
+		must(t, err)
+		must(t, v.Unmap(ctx, v.a.call, ranges(off, 4*mib)))
+		off += 4 * mib
+		after, err := v.Stat(ctx, "a")
+		must(t, err)
+		if freed := before.Used - after.Used; freed > 2*mib != want {
+			t.Errorf("%s, an unmap of 4 MiB has freed %d bytes", when, freed)
+		}
+	}
+	wantFreed("with the mark", false)
+	must(t, v.ChangeAttribute(ctx, v.meta(), "a", protocol.AttributeChange{Name: protocol.ThickAttribute, Remove: true}))
+	wantFreed("without the mark", true)
+	v.markThick(t, "a")
+	wantFreed("with the mark again", false)
+	must(t, v.ChangeAttribute(ctx, v.meta(), "a", protocol.AttributeChange{Name: protocol.ThinAttribute}))
+	wantFreed("with both marks", true)
+}
+
 func TestThickImageGrowsThick(t *testing.T) {
 	v := newThickVolume(t)
 	v.takeSnapshot(t, "s", "a")

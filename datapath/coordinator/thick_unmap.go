@@ -12,6 +12,8 @@ import (
 
 // An image that is marked thick stays wholly allocated when it is discarded.
 
+func (im *image) isMarkedThick() bool { return im.c.reserve.IsMarkedThick(im.file, &im.thickMark) }
+
 // unmapThick is despiteSnapshots for an UNMAP of a marked image. On a full volume it gives up snapshots first.
 // Otherwise they would take over the image's blocks, and any image could get those once they are freed.
 func (im *image) unmapThick(ctx context.Context, r layout.Range, remote bool, unmap func(context.Context) error) error {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -27,6 +28,9 @@ type Volume struct {
 	Snapshots *catalog.SnapshotStore
 	Chains    *chain.Store // set while the volume is opened, before any call
 	Steps     StepCounters
+
+	// AttributeGeneration increases after each change of an attribute in the user namespace, and before its answer.
+	AttributeGeneration atomic.Uint64
 
 	NamesMu sync.Mutex // orders namespace changes and opens
 	turns   keyTurns

@@ -51,6 +51,7 @@ func (ns *Namespace) ChangeAttribute(ctx context.Context, m protocol.Meta, p str
 		return ns.setDiskIdentity(ctx, m, p, a.Value)
 	}
 	return ns.changeInode(ctx, m, p, "change an attribute of", func(f *os.File) error {
+		defer ns.vol.AttributeGeneration.Add(1)
 		if a.Remove {
 			err := filesystem.RemoveXattrNow(f, a.Name)
 			if m.Retry && errors.Is(err, unix.ENODATA) {

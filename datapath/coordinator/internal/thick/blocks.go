@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -18,18 +19,34 @@ import (
 // extentsPerStep bounds the extents between two looks at the term.
 const extentsPerStep = 256
 
-// IsMarkedThick is false if the image's attributes cannot be read.
-func (r *Reserve) IsMarkedThick(f *os.File) bool {
+// MarkCache holds the result of IsMarkedThick for an open image, because reading the attributes costs about as much as
+// freeing a small range. It is valid until any attribute on the volume changes. The zero value is empty.
+type MarkCache struct{ last atomic.Pointer[cachedMark] }
+
+type cachedMark struct {
+	generation uint64 // mounted.Volume.AttributeGeneration before the attributes were read
+	thick      bool
+}
+
+// IsMarkedThick is false if the image's attributes cannot be read. cache belongs to f.
+func (r *Reserve) IsMarkedThick(f *os.File, cache *MarkCache) bool {
 	if !r.protectsThick() {
 		return false
 	}
-	kind, _, _ := provisioningOf(f)
+	generation := r.vol.AttributeGeneration.Load()
+	if last := cache.last.Load(); last != nil && last.generation == generation {
+		return last.thick
+	}
+	kind, st, err := provisioningOf(f)
+	if err == nil && st.Size > 0 { // an empty image is thin only until it grows
+		cache.last.Store(&cachedMark{generation: generation, thick: kind == markedThick})
+	}
 	return kind == markedThick
 }
 
 // AllocateGrowth allocates what a thick image is about to gain. The caller has lifted the seal.
 func (r *Reserve) AllocateGrowth(f *os.File, from, to int64) (err error) {
-	if to <= from || !r.IsMarkedThick(f) {
+	if to <= from || !r.IsMarkedThick(f, new(MarkCache)) {
 		return nil
 	}
 	// Unlike CheckNewImage, this does not wait for freed space: the caller holds NamesMu or the end of an open image.
