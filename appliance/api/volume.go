@@ -104,6 +104,8 @@ type Counters struct {
 	RedirectedRead  Count `json:"redirectedRead"`
 	RedirectedWrite Count `json:"redirectedWrite"`
 	Metadata        Count `json:"metadata"`
+
+	CachedRead Count `json:"cachedRead,omitzero"` // the part of DirectRead that the read cache has served
 }
 
 // VolumeNode holds a volume's state and I/O counters on one node: a row of `volume show`.

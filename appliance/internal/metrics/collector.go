@@ -122,6 +122,9 @@ var (
 	volumeIOs    = desc("volume_ios_total",
 		"I/O operations on the volume, by path: direct, redirected or metadata.", volumeLabels...)
 	volumeBytes = desc("volume_io_bytes_total", "Bytes transferred on the volume.", volumeLabels...)
+	// `lunar_volume_ios_total` counts them too, as direct reads.
+	volumeCachedReads = desc("volume_cached_reads_total", "Reads that the read cache has served.", "volume")
+	volumeCachedBytes = desc("volume_cached_read_bytes_total", "Bytes that the read cache has served.", "volume")
 	// The state is `Direct`, `Redirected`, `Paused` or `Unavailable`.
 	volumeState = desc("volume_state", "1 for the volume's current state on this node.", "volume", "state")
 	// 0 while the volume is unavailable.
@@ -141,7 +144,10 @@ func (c *statsCollector) Describe(ch chan<- *prometheus.Desc) {
 	for i := range scalarMetrics {
 		ch <- scalarMetrics[i].desc
 	}
-	for _, d := range []*prometheus.Desc{volumeIOs, volumeBytes, volumeState, volumeSize, volumeFree, volumeImages, volumeWaits} {
+	for _, d := range []*prometheus.Desc{
+		volumeIOs, volumeBytes, volumeCachedReads, volumeCachedBytes, volumeState, volumeSize, volumeFree, volumeImages,
+		volumeWaits,
+	} {
 		ch <- d
 	}
 	for _, d := range beatDescs {
@@ -192,6 +198,8 @@ func collectIO(ch chan<- prometheus.Metric, v *VolumeStats) {
 		ch <- prometheus.MustNewConstMetric(volumeIOs, prometheus.CounterValue, float64(r.IOs), v.Name, r.path, r.operation)
 		ch <- prometheus.MustNewConstMetric(volumeBytes, prometheus.CounterValue, float64(r.Bytes), v.Name, r.path, r.operation)
 	}
+	ch <- prometheus.MustNewConstMetric(volumeCachedReads, prometheus.CounterValue, float64(v.CachedRead.IOs), v.Name)
+	ch <- prometheus.MustNewConstMetric(volumeCachedBytes, prometheus.CounterValue, float64(v.CachedRead.Bytes), v.Name)
 }
 
 func collectVolume(ch chan<- prometheus.Metric, v *VolumeStats) {

@@ -52,7 +52,9 @@ func stats() Stats {
 		},
 		Fencings: map[string]uint64{"proven": 1}, Web: &WebStats{Sessions: 1},
 		Sessions: 3, PoolBytes: 1 << 20, Heartbeats: beats, Volumes: []VolumeStats{{
-			Name: "Volume1", State: api.Direct, Counters: api.Counters{DirectRead: api.Count{IOs: 5, Bytes: 20480}},
+			Name: "Volume1", State: api.Direct, Counters: api.Counters{
+				DirectRead: api.Count{IOs: 5, Bytes: 20480}, CachedRead: api.Count{IOs: 2, Bytes: 8192},
+			},
 			Paths: api.DiskPaths{Working: 1, Total: 2},
 		}},
 	}
@@ -70,6 +72,8 @@ func TestMetrics(t *testing.T) {
 		`lunar_mirror_different_bytes{volume="M"} 4096`,
 		`lunar_volume_ios_total{operation="read",path="direct",volume="Volume1"} 5`,
 		`lunar_volume_io_bytes_total{operation="read",path="direct",volume="Volume1"} 20480`,
+		`lunar_volume_cached_reads_total{volume="Volume1"} 2`,
+		`lunar_volume_cached_read_bytes_total{volume="Volume1"} 8192`,
 		`lunar_volume_state{state="Direct",volume="Volume1"} 1`,
 		`lunar_volume_state{state="Paused",volume="Volume1"} 0`,
 		`lunar_iscsi_sessions 3`,

@@ -121,7 +121,7 @@ func (att *Attachment) LastSpace() protocol.Space {
 func (att *Attachment) Counters() api.Counters {
 	s := att.IO.Status()
 	return api.Counters{
-		DirectRead: apiCount(s.DirectRead), DirectWrite: apiCount(s.DirectWrite),
+		DirectRead: apiCount(s.DirectRead), DirectWrite: apiCount(s.DirectWrite), CachedRead: apiCount(s.CachedRead),
 		RedirectedRead: apiCount(s.RedirectedRead), RedirectedWrite: apiCount(s.RedirectedWrite), Metadata: apiCount(s.Metadata),
 	}
 }
