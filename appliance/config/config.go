@@ -113,6 +113,7 @@ type Engine struct {
 	// limit, but at least 32.
 	BufferPoolMiB int `toml:"buffer_pool_mib"`
 	// Limit of the read cache, 16–1048576, or -1 for none. 0 means a 32nd of the memory or cgroup limit, up to 1024.
+	// Either is [reduced](limits.md#memory-for-the-read-cache) if memory is short.
 	ReadCacheMiB int `toml:"read_cache_mib"`
 	// Timeout until disk I/O fails or is redirected, 1s–5m. A host's write fails only after the kernel returns it.
 	Deadline Duration `toml:"deadline"`

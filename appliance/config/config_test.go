@@ -35,7 +35,7 @@ func TestParseAllKeys(t *testing.T) {
 	want := Config{
 		StateDir: "/s", Socket: "/r/l.sock", Node: Node{"n1"}, Log: Log{"debug", "json"},
 		ISCSI:   ISCSI{[]string{"192.0.2.1:3260", "[fe80::1%eth0]:3260"}, 10, 5, 2, []string{"203.0.113.7:3260"}},
-		Engine:  Engine{2, 64, 128, 64, Duration(5 * time.Second), "normal"},
+		Engine:  Engine{2, 64, 128, 64, -1, Duration(5 * time.Second), "normal"},
 		Storage: Storage{[]string{"/dev/mapper/lun*"}, true, Duration(5 * time.Minute)},
 		Fence:   Fence{[]string{"/usr/sbin/fence", "-x"}, nil, Duration(9 * time.Second), Duration(90 * time.Second), Duration(2 * time.Second), "/dev/watchdog", Duration(20 * time.Second)},
 		Cluster: Cluster{"192.0.2.1", "fast", Duration(5 * time.Second), "witness", []string{"https://192.0.2.2:2379"}, "/ca", "/cert", "/key", Default().Cluster.RebalanceAfter},
@@ -83,6 +83,7 @@ rings = 2
 in_flight = 64
 queue = 128
 buffer_pool_mib = 64
+read_cache_mib = -1
 deadline = "5s"
 priority = "normal"
 [cluster]
@@ -187,6 +188,9 @@ func TestParseErrors(t *testing.T) {
 		{"duration", "[engine]\ndeadline = \"soon\"\n", "engine.deadline", 2, "not a duration"},
 		{"binary", "socket = \"/a\"\n\x00\x01", "", 2, "damaged"},
 		{"priority", "[engine]\npriority = \"high\"\n", "engine.priority", 2, "high"},
+		{"small cache", "[engine]\nread_cache_mib = 15\n", "engine.read_cache_mib", 2, "out of range"},
+		{"large cache", "[engine]\nread_cache_mib = 1048577\n", "engine.read_cache_mib", 2, "out of range"},
+		{"negative cache", "[engine]\nread_cache_mib = -2\n", "engine.read_cache_mib", 2, "out of range"},
 		{"range", "[engine]\nrings = 1\nqueue = -1\n", "engine.queue", 3, "out of range"},
 		{"dotted", "node.name = \"a b\"\n", "node.name", 1, "not a node name"},
 		{"relative", "state_dir = \"lunar\"\n", "state_dir", 1, "not an absolute path"},

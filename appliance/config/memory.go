@@ -28,8 +28,3 @@ func ZeroCopyMiB(rings int, memory uint64) int {
 }
 
 func lockableMiB(memory uint64) int { return int(max(memory>>20/lockedDivisor, minLockedMiB)) }
-
-// CacheMiB returns the limit of the read cache on a node with that many bytes of memory. 0 means no cache.
-func (e Engine) CacheMiB(memory uint64) int {
-	return max(0, cmp.Or(e.ReadCacheMiB, int(min(memory>>20/32, 1024))))
-}

@@ -76,6 +76,7 @@ var keyRules = []keyRule{
 		}
 		return intRange(c.Engine.BufferPoolMiB, minBufferPoolMiB, maxBufferPoolMiB)
 	}},
+	{"engine.read_cache_mib", checkReadCache},
 	{"engine.deadline", checkDeadline},
 	{"engine.priority", func(c *Config) (string, string) {
 		return oneOf(c.Engine.Priority, PriorityAuto, PriorityRaised, PriorityNormal)

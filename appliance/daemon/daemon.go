@@ -168,9 +168,22 @@ func (d *Daemon) openEngine(context.Context) (err error) {
 	d.log.Debug("I/O threads", "rings", o.Rings, "priority_steps", o.Priority)
 	d.tracing = stats.NewTracing(d.config.Trace, o.Rings, d.post)
 	o.Clock = d.tracing.RingClock
-	d.readCache = readcache.New(int64(e.CacheMiB(memory.Total()))<<20, d.log)
+	d.readCache = newReadCache(&e, o.Rings, memory.Total(), d.log)
 	d.engine, err = uring.Open(o) //nolint:contextcheck // an engine outlives the call that opens it
 	return err
+}
+
+// newReadCache returns the cache for a node with total bytes of memory, or nil. It logs if memory is short.
+func newReadCache(e *config.Engine, rings int, total uint64, log *slog.Logger) *readcache.Store {
+	size := e.CacheMiB(rings, total)
+	switch {
+	case size < e.ReadCacheMiB:
+		log.Warn("engine.read_cache_mib is reduced to leave memory for buffers, layouts and jobs",
+			"configured_mib", e.ReadCacheMiB, "limit_mib", size, "memory_mib", total>>20)
+	case size == 0 && e.ReadCacheMiB == 0:
+		log.Info("the node has too little memory for a read cache", "memory_mib", total>>20)
+	}
+	return readcache.New(int64(size)<<20, log)
 }
 
 func (d *Daemon) openFront(context.Context) (err error) {

@@ -73,12 +73,13 @@ func NewBudget(size int64) *Budget {
 	return b
 }
 
-var jobs = sync.OnceValue(func() *Budget { return NewBudget(jobsShare(Total())) })
+var jobs = sync.OnceValue(func() *Budget { return NewBudget(JobsShare(Total())) })
 
 // Jobs returns the budget that all jobs and uploads of this process share.
 func Jobs() *Budget { return jobs() }
 
-func jobsShare(total uint64) int64 { return max(minBudget, int64(total/2)) }
+// JobsShare returns the size of the budget of Jobs on a node with total bytes of memory.
+func JobsShare(total uint64) int64 { return max(minBudget, int64(total/2)) }
 
 // Size returns the bytes of the whole budget.
 func (b *Budget) Size() int64 { return b.size }

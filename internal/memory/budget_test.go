@@ -84,7 +84,7 @@ func TestWaitsOfOneRunAddUp(t *testing.T) {
 
 func TestLimitOfTheBudget(t *testing.T) {
 	for total, want := range map[uint64]int64{0: minBudget, 2*minBudget - 2: minBudget, 1 << 30: 512 << 20} {
-		if got := jobsShare(total); got != want {
+		if got := JobsShare(total); got != want {
 			t.Errorf("%d bytes of %d, want %d", got, total, want)
 		}
 	}
