@@ -49,6 +49,7 @@ type LoadSample struct {
 	WriteBytes float32 `json:"writeBytes"`
 	Direct     float32 `json:"direct"`     // I/Os
 	Redirected float32 `json:"redirected"` // I/Os
+	CachedIOPS float32 `json:"cachedIOPS"` // the part of Direct that the read caches have served
 
 	// Latencies are those of the slowest node in the slowest measurement.
 	P50 time.Duration `json:"p50Ns"`

@@ -102,7 +102,7 @@ const (
 	// FeatureAutoDefragment means that a coordinator defragments images in the background, and SetAutoDefragment.
 	FeatureAutoDefragment = "auto-defragment"
 
-	// FeatureVolumeSettings means the routes of ChangeVolume and VolumeSettings.
+	// FeatureVolumeSettings means the routes of ChangeVolume and VolumeSettings, and ChangeVolume.ReadCache.
 	FeatureVolumeSettings = "volume-settings"
 	// FeatureRecoveredImages means the routes of the images that a repair has moved to lost+found.
 	FeatureRecoveredImages = "recovered-images"
@@ -176,7 +176,7 @@ var abilities = map[string]string{
 	FeatureMDMirrors:        "use the mirror format of release 0.9",
 	FeatureRevocation:       "end iSCSI sessions or close a network to hosts",
 	FeatureRecoveredImages:  "list or put back recovered images",
-	FeatureVolumeSettings:   "change several settings of a volume at once",
+	FeatureVolumeSettings:   "change several settings of a volume at once, or set its read cache",
 	FeatureUnverified:       "use an unverified snapshot",
 	FeatureProtectionChoice: "require CHAP for a mapped backup or a replica's test",
 	FeatureBaseErrors:       "report that the base of a backup is unusable",

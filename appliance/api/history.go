@@ -41,6 +41,10 @@ type IOMeans struct {
 	WriteBytes  float32       `json:"writeBytes"`
 	Latency     time.Duration `json:"latencyNs"`     // mean
 	PeakLatency time.Duration `json:"peakLatencyNs"` // mean of the worst minute on any node
+
+	// CachedIOPS counts the reads that the read caches have served, including those in /ClusterStorage. It is recorded
+	// only for volumes, and for the sum of all I/O.
+	CachedIOPS float32 `json:"cachedIOPS,omitempty"`
 }
 
 // IOSample is one step of an IOHistory.

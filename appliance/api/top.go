@@ -78,6 +78,8 @@ type Split struct {
 	DirectWrite     float64 `json:"directWrite"`
 	RedirectedRead  float64 `json:"redirectedRead"`
 	RedirectedWrite float64 `json:"redirectedWrite"`
+
+	CachedRead float64 `json:"cachedRead"` // the part of DirectRead that the read cache has served
 }
 
 // TopNode is the I/O of one node.

@@ -73,6 +73,8 @@ type Volume struct {
 
 	AutoDefragment *AutoDefragment `json:"autoDefragment,omitempty"` // absent if the node lacks that feature
 
+	ReadCache *bool `json:"readCache,omitempty"` // nodes may cache its blocks; absent if the node lacks that feature
+
 	Paths DiskPaths `json:"paths,omitzero"` // of the responding node; absent if unknown
 
 	Mirror *Mirror `json:"mirror,omitempty"` // absent for a volume on a shared disk
@@ -88,6 +90,7 @@ type ChangeVolume struct {
 	AutoGrow       *bool           `json:"autoGrow,omitempty"`       // it grows with its LUN
 	AllocationUnit *int64          `json:"allocationUnit,omitempty"` // bytes: a power of two from 4 KiB to 1 MiB
 	AutoDefragment *AutoDefragment `json:"autoDefragment,omitempty"`
+	ReadCache      *bool           `json:"readCache,omitempty"`     // nodes may cache its blocks
 	AllowUnfenced  *bool           `json:"allowUnfenced,omitempty"` // it may be fenced by lease
 }
 
@@ -120,6 +123,8 @@ type VolumeNode struct {
 	Paths DiskPaths `json:"paths,omitzero"` // absent if unknown
 
 	Defragment *DefragmentStatus `json:"defragment,omitempty"` // only of the coordinator
+
+	ReadCache *ReadCacheStatus `json:"readCache,omitempty"` // absent while the volume is offline, and before release 0.9
 
 	FencingMethod string `json:"fencingMethod,omitempty"` // reservations, agent or lease; empty: none
 	Counters

@@ -41,8 +41,8 @@ func (d *Daemon) buildMonitors(p *nodeParts) {
 	})
 	p.history = stats.NewHistory(stats.HistoryDeps{
 		Node: node, Log: d.log, StateDir: d.config.StateDir, Tracing: d.tracing, Peers: p.peers, Exports: p.exports,
-		HostNames: p.hosts.Names,
-		Volumes:   func(ctx context.Context) ([]api.Volume, error) { return p.volumeOps.Volumes(ctx) },
+		HostNames: p.hosts.Names, LocalVolumes: p.volumes,
+		Volumes: func(ctx context.Context) ([]api.Volume, error) { return p.volumeOps.Volumes(ctx) },
 	})
 	p.expiry = expiry.NewMonitor(expiry.Deps{
 		Node: node, Interval: min(certificateInterval, time.Duration(d.config.Alerts.Delay)),

@@ -356,7 +356,7 @@ func (d *Daemon) buildAdmin(p *nodeParts) {
 	})
 	p.collector = stats.NewCollector(stats.CollectorDeps{
 		Node: d.config.Node.Name, DB: d.db, Engine: d.engine, Front: d.front, Tracing: d.tracing,
-		Counters: &d.counters, Jobs: p.jobs, PoolBytes: d.engine.Pool().Size(),
+		Counters: &d.counters, Jobs: p.jobs, PoolBytes: d.engine.Pool().Size(), ReadCache: d.readCache,
 		Membership: p.membership, Networks: p.networks, Volumes: p.volumes, Exports: p.exports,
 		Failover: p.failover, Backups: p.backups, Repairs: p.repairs, ClusterOps: p.clusterOps,
 		Database: p.database, Console: p.console, LimitWaits: p.limiter.Waits,

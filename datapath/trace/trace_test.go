@@ -102,6 +102,7 @@ func testStages(t *testing.T) {
 		{"redirect", 0x2A, []func(uint32){redirected(l, delay)}, Redirect, Write},
 		{"answer", 0x28, []func(uint32){direct(l, 0), slept}, Answer, Read},
 		{"execute", 0x12, []func(uint32){slept}, Execute, Other},
+		{"a hit of the read cache", 0x28, []func(uint32){func(uint32) { l.Take() }, slept}, Execute, Read},
 		{"flush", 0x35, []func(uint32){direct(l, delay)}, Device, Other},
 		{"a long read", 0x28, []func(uint32){direct(l, delay), l.Start}, Device, Read},
 		{"its last piece", 0x28, []func(uint32){direct(l, 0), l.Start, slept}, Execute, Read},

@@ -95,19 +95,30 @@ func (c historyCommands) io(ctx context.Context, q api.IOHistoryQuery) error {
 		c.notice("the I/O through %s is missing: down or unreachable", strings.Join(h.Silent, ", "))
 	}
 	const columns = " READ-IOPS WRITE-IOPS READ WRITE LATENCY PEAK"
+	var hitsColumn string
+	if q.Kind == api.HistoryVolume {
+		hitsColumn = " CACHED-IOPS"
+	}
+	withHits := func(row []string, m api.IOMeans) []string {
+		if hitsColumn == "" {
+			return row
+		}
+		return append(row, fmt.Sprintf("%.1f", m.CachedIOPS))
+	}
 	switch {
 	case h.Active == 0:
 		return c.printDone("no matching I/O was recorded in this period")
 	case q.Name != "":
-		return printList(c.cli, h.Samples, "TIME"+columns,
-			func(s *api.IOSample) []string { return meansRow(timeCell(s.Start), s.IOMeans) })
+		return printList(c.cli, h.Samples, "TIME"+columns+hitsColumn,
+			func(s *api.IOSample) []string { return withHits(meansRow(timeCell(s.Start), s.IOMeans), s.IOMeans) })
 	}
-	return printList(c.cli, h.Objects, strings.ToUpper(string(q.Kind))+columns+" SHARE", func(t *api.IOTotal) []string {
+	header := strings.ToUpper(string(q.Kind)) + columns + " SHARE" + hitsColumn
+	return printList(c.cli, h.Objects, header, func(t *api.IOTotal) []string {
 		name := t.Name
 		if t.Host != "" {
 			name = t.Host + " (" + t.Name + ")"
 		}
-		return append(meansRow(name, t.IOMeans), fmt.Sprintf("%.0f%%", 100*t.WaitShare))
+		return withHits(append(meansRow(name, t.IOMeans), fmt.Sprintf("%.0f%%", 100*t.WaitShare)), t.IOMeans)
 	})
 }
 

@@ -19,6 +19,7 @@ type Stats struct {
 	Targets, LUNs, LUNsUnavailable                 int
 
 	LayoutCacheBytes, CoordinatorLayoutBytes int64
+	ReadCacheBytes, ReadCacheLimitBytes      int64
 
 	PoolBuffers int // in use
 	PoolBytes   int64
@@ -107,6 +108,11 @@ var scalarMetrics = []scalarMetric{
 		func(s *Stats) float64 { return float64(s.LayoutCacheBytes) }),
 	gauge("coordinator_layout_bytes", "Memory of the layouts that this node keeps as a coordinator.",
 		func(s *Stats) float64 { return float64(s.CoordinatorLayoutBytes) }),
+	gauge("read_cache_bytes", "Memory that the read cache has taken for blocks.",
+		func(s *Stats) float64 { return float64(s.ReadCacheBytes) }),
+	// 0 if the node has no read cache.
+	gauge("read_cache_limit_bytes", "Memory that the read cache may take for blocks.",
+		func(s *Stats) float64 { return float64(s.ReadCacheLimitBytes) }),
 	gauge("buffer_pool_buffers_in_use", "Number of I/O buffers in use.",
 		func(s *Stats) float64 { return float64(s.PoolBuffers) }),
 	gauge("buffer_pool_size_bytes", "Size of the I/O buffer pool.", func(s *Stats) float64 { return float64(s.PoolBytes) }),

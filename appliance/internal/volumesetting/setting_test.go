@@ -76,3 +76,33 @@ func TestFeatureIsRequired(t *testing.T) {
 		t.Errorf("error %v", err)
 	}
 }
+
+func TestReadCacheNeedsTheNewRelease(t *testing.T) {
+	err := Check(newRecord(), &api.ChangeVolume{ReadCache: new(false)}, errors.New)
+	if err == nil || err.Error() != api.FeatureVolumeSettings {
+		t.Errorf("error %v", err)
+	}
+}
+
+func TestReadCacheLine(t *testing.T) {
+	none := func(reason string) *api.ReadCacheStatus {
+		return &api.ReadCacheStatus{Blocks: api.CachesNone, Reason: reason}
+	}
+	for want, nodes := range map[string][2]*api.ReadCacheStatus{
+		"on":                                   {},
+		"off":                                  {none("a"), none("b")},
+		"on, for all blocks":                   {none("a"), {Blocks: api.CachesAll}},
+		"on, for the blocks that clones share": {{Blocks: api.CachesShared}, none("b")},
+		"on, but unused; on n1, a":             {none("a"), nil},
+		"on, but unused; on n2, b":             {none("a"), none("b")},
+	} {
+		v := api.VolumeDetail{
+			Volume: api.Volume{ReadCache: new(want != "off"), Coordinator: "n2"},
+			Nodes:  []api.VolumeNode{{Node: "n1", ReadCache: nodes[0]}, {Node: "n2", ReadCache: nodes[1]}},
+		}
+		lines := Lines(&v)
+		if got := lines[slices.Index(lines, "Read cache")+1]; got != want {
+			t.Errorf("%q, want %q", got, want)
+		}
+	}
+}

@@ -15,6 +15,7 @@ type Stored struct {
 	AllocationUnit int64  `json:"allocationUnit,omitempty"` // bytes
 	SnapshotFormat string `json:"snapshotFormat,omitempty"` // of new snapshots; use records.Volume.NewSnapshotFormat
 	DefragmentRate int64  `json:"defragmentRate,omitempty"` // bytes per second, or defragmentOff
+	NoReadCache    bool   `json:"noReadCache,omitempty"`    // no node caches its blocks
 }
 
 // All lists the settings in the order in which they are shown.
@@ -95,6 +96,19 @@ var All = []Setting{
 		event: func(volume string, d api.AutoDefragment) string {
 			return fmt.Sprintf("automatic defragmentation of volume %s is %s", volume, d.Text())
 		},
+	}),
+
+	define(Setting{
+		Name: "read-cache", Field: "ReadCache", StoredIn: "NoReadCache", Feature: api.FeatureVolumeSettings,
+		EventKind: "volume.read-cache", Title: "Read cache", Phrase: "the read cache is", Example: "off",
+		Help: "on: the nodes keep blocks that hosts read repeatedly in memory; initially on",
+		Hint: "The nodes keep blocks that hosts read repeatedly in memory. Turn this off to measure the disk",
+		line: readCacheLine,
+	}, rules[bool]{
+		syntax: onOff,
+		load:   func(r Record) bool { return !r.NoReadCache },
+		store:  func(r Record, on bool) { r.NoReadCache = !on },
+		event:  switchEvent("uses the read cache", "does not use the read cache"),
 	}),
 
 	// This setting depends on the disk and the cluster, so the volume does not keep it, and package volumeops checks it
@@ -183,4 +197,24 @@ func defragmentLine(v *api.VolumeDetail, text string) string {
 		return text + "; waits: " + s.Waiting
 	}
 	return text + "; no image needs it"
+}
+
+// readCacheLine says which blocks the nodes cache. If no node caches any, it gives the reason of the coordinator.
+func readCacheLine(v *api.VolumeDetail, text string) string {
+	if !*v.ReadCache {
+		return text
+	}
+	var reason string
+	for i := range v.Nodes {
+		switch n := &v.Nodes[i]; {
+		case n.ReadCache == nil:
+		case n.ReadCache.Blocks == api.CachesAll:
+			return text + ", for all blocks"
+		case n.ReadCache.Blocks == api.CachesShared:
+			return text + ", for the blocks that clones share"
+		case reason == "" || n.Node == v.Coordinator:
+			reason = fmt.Sprintf(", but unused; on %s, %s", n.Node, n.ReadCache.Reason)
+		}
+	}
+	return text + reason
 }

@@ -197,6 +197,7 @@ func (rec *Reconciler) updateVolume(ctx context.Context, v *volumes.Volume, r re
 		return nil
 	}
 	defer release()
+	att.SelectCachedBlocks(v)
 	return errors.Join(att.Fencer.Follow(ctx, &r), att.Redirect(ctx, r.RedirectedOn(rec.deps.Node)))
 }
 

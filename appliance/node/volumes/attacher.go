@@ -113,10 +113,7 @@ func (attacher *Attacher) attachDevice(
 		att.unguard()
 		return nil, errors.Join(err, att.Fencer.close(ctx))
 	}
-	att.IO.SetCachedBlocks(volume.CacheShared)
-	if r.Mirrored() || len(attacher.deps.Membership.Others()) == 0 {
-		att.IO.SetCachedBlocks(volume.CacheAll)
-	}
+	att.cache = cacheSelector{store: attacher.deps.ReadCache, membership: attacher.deps.Membership}
 	return att, nil
 }
 

@@ -27,6 +27,7 @@ type Attachment struct {
 	unguard func()         // unregisters the device from the guard
 
 	lun            *lunCheck
+	cache          cacheSelector
 	stopWatching   func() // ends the deviceWatcher
 	outage         atomic.Pointer[outageVerdict]
 	changingDevice atomic.Bool // Attacher.WhileIdle has suspended I/O as fenced, although no reservation blocks it

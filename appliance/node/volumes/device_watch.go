@@ -116,6 +116,7 @@ func (attacher *Attacher) WatchDevice(ctx context.Context, v *Volume, att *Attac
 	if att.Mirror != nil {
 		att.Mirror.Start(ctx, attacher.mirrorHooks(v, att, hooks))
 	}
+	att.SelectCachedBlocks(v)
 	outages := w.newOutageWatcher()
 	outages.step(ctx)
 	var running sync.WaitGroup
@@ -134,6 +135,7 @@ func (attacher *Attacher) WatchDevice(ctx context.Context, v *Volume, att *Attac
 			case <-ctx.Done():
 				return
 			}
+			att.SelectCachedBlocks(v) // members may have joined or left
 			w.check(ctx)
 		}
 	})

@@ -5,6 +5,7 @@
 //   - attacher.go, attachment.go, image_paths.go: opening and using an attachment
 //   - device_find.go, device_watch.go: which block device is the volume, also after a change
 //   - mirror.go: what differs for a mirrored volume
+//   - read_cache.go: which blocks this node caches
 //   - outage.go, outage_watch.go: what happens when this node, or every node, loses the disk
 //   - device_size.go: noticing that the LUN or its file system has grown
 //   - next_step.go: when to replace, rescan or resume a device, as pure functions

@@ -11,6 +11,7 @@ import (
 func TestEveryVolumeSettingIsRestored(t *testing.T) {
 	saved := records.VolumeSettings{
 		AutoGrow: true, AllocationUnit: 1 << 20, SnapshotFormat: string(api.FormatReflink), DefragmentRate: 8 << 20,
+		NoReadCache: true,
 	}
 	for field, value := range reflect.ValueOf(saved).Fields() {
 		if value.IsZero() {

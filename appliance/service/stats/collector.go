@@ -21,6 +21,7 @@ import (
 	"lunar/appliance/service/clusterops"
 	"lunar/appliance/service/repair"
 	"lunar/datapath/coordinator"
+	"lunar/datapath/readcache"
 	"lunar/datapath/uring"
 	"lunar/datapath/volume"
 	"lunar/iscsi"
@@ -36,6 +37,7 @@ type CollectorDeps struct {
 	Node       string // this node's name
 	DB         *cluster.DB
 	Engine     *uring.Engine
+	ReadCache  *readcache.Store // may be nil
 	Front      *iscsi.Server
 	Tracing    *Tracing
 	Counters   *events.Counters
@@ -89,6 +91,7 @@ func (col *Collector) Stats() metrics.Stats {
 		Jobs: len(col.deps.Jobs.List()), DatabaseUp: col.deps.Database.Alarm() == "",
 		Heartbeats: col.deps.Networks.HeartbeatStats(),
 	}
+	s.ReadCacheBytes, s.ReadCacheLimitBytes = col.deps.ReadCache.Usage()
 	for _, v := range col.deps.Volumes.All() {
 		s.Volumes = append(s.Volumes, col.volumeStats(v))
 	}

@@ -16,6 +16,7 @@ import (
 	"lunar/appliance/api"
 	"lunar/appliance/node/export"
 	"lunar/appliance/node/peers"
+	"lunar/appliance/node/volumes"
 	"lunar/appliance/service/stats/timeseries"
 	"lunar/datapath/trace"
 	"lunar/internal/clock"
@@ -38,6 +39,8 @@ type HistoryDeps struct {
 	Peers    *peers.Client
 	Exports  *export.Table
 	Volumes  func(context.Context) ([]api.Volume, error)
+
+	LocalVolumes *volumes.Table // for the hits of the read cache
 
 	HostNames func(context.Context) map[string]string // by initiator, in lower case
 }
@@ -85,6 +88,7 @@ func (h *History) RecordIO(ctx context.Context) {
 		return
 	}
 	defer watch.Close()
+	var hits map[string]uint64
 	for began := time.Now(); ctx.Err() == nil; {
 		sleepUntilNext(ctx, time.Minute)
 		limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), historyTimeout)
@@ -97,6 +101,7 @@ func (h *History) RecordIO(ctx context.Context) {
 		length := now.Sub(began)
 		began = now
 		series := h.seriesOf(&seen)
+		hits = h.addCacheHits(series, hits)
 		h.write(func(s *timeseries.Store) error { return s.Add(now.Add(-length/2), length, series) })
 	}
 }
@@ -125,6 +130,27 @@ func (h *History) seriesOf(seen *trace.Report) timeseries.Series {
 		}
 	}
 	return series
+}
+
+// addCacheHits adds each volume's hits since the counts in before, and returns the present counts, by volume ID.
+func (h *History) addCacheHits(series timeseries.Series, before map[string]uint64) map[string]uint64 {
+	now := map[string]uint64{}
+	for _, v := range h.deps.LocalVolumes.All() {
+		hits := before[v.ID]
+		if att, release := v.TryBorrow(); att != nil {
+			hits = att.Counters().CachedRead.IOs
+			release()
+		}
+		now[v.ID] = hits
+		if hits >= before[v.ID] { // otherwise the volume was attached again, and counts from zero
+			hits -= before[v.ID]
+		}
+		if hits > 0 {
+			series.AddHits(timeseries.Total, float64(hits))
+			series.AddHits(SeriesName(api.HistoryVolume, v.Name()), float64(hits))
+		}
+	}
+	return now
 }
 
 var errStateDiskFull = errors.New("its state disk is almost full")

@@ -64,9 +64,9 @@ func (h *History) IOHistory(ctx context.Context, q api.IOHistoryQuery) (api.IOHi
 		s := all.Steps[start]
 		seconds += s.Seconds
 		out.Samples = append(out.Samples,
-			api.IOSample{Start: time.Unix(start, 0).UTC(), IOMeans: means(s.Counts, s.Seconds)})
+			api.IOSample{Start: time.Unix(start, 0).UTC(), IOMeans: means(s.Counts, s.Hits, s.Seconds)})
 	}
-	objects := rankObjects(all.Sums, seconds, q)
+	objects := rankObjects(all, seconds, q)
 	out.Active = len(objects)
 	out.Objects = objects[:min(len(objects), q.Limit)]
 	for i := range out.Objects {
@@ -113,25 +113,26 @@ func (h *History) clusterIO(ctx context.Context, q timeseries.Query, out *api.IO
 	return all.Result
 }
 
-func means(c timeseries.Counts, seconds float64) api.IOMeans {
+func means(c timeseries.Counts, hits, seconds float64) api.IOMeans {
 	rate := func(i int) float32 { return float32(c[i] / max(1, seconds)) }
 	return api.IOMeans{
 		ReadIOPS: rate(timeseries.Reads), WriteIOPS: rate(timeseries.Writes),
 		ReadBytes: rate(timeseries.ReadBytes), WriteBytes: rate(timeseries.WriteBytes),
 		Latency: time.Duration(c.Latency()), PeakLatency: time.Duration(c[timeseries.Peak]),
+		CachedIOPS: float32(hits / max(1, seconds)),
 	}
 }
 
-func rankObjects(sums timeseries.Series, seconds float64, q api.IOHistoryQuery) []api.IOTotal {
+func rankObjects(all timeseries.Result, seconds float64, q api.IOHistoryQuery) []api.IOTotal {
 	var wait float64
-	for _, c := range sums {
+	for _, c := range all.Sums {
 		wait += c[timeseries.Wait]
 	}
 	out := []api.IOTotal{}
-	for series, c := range sums {
+	for series, c := range all.Sums {
 		if _, name, _ := strings.Cut(series, "/"); q.Name == "" || q.Name == name {
 			share := float32(c[timeseries.Wait] / max(1, wait))
-			out = append(out, api.IOTotal{Name: name, IOMeans: means(c, seconds), WaitShare: share})
+			out = append(out, api.IOTotal{Name: name, IOMeans: means(c, all.Hits[series], seconds), WaitShare: share})
 		}
 	}
 	weight := func(t api.IOTotal) float32 {

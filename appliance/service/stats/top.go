@@ -267,7 +267,9 @@ func (prof *Profiler) splitCounts() map[string]splitCount {
 		c := splitCount{}
 		if att, release := v.TryBorrow(); att != nil {
 			k := att.Counters()
-			c = splitCount{k.DirectRead.IOs, k.DirectWrite.IOs, k.RedirectedRead.IOs, k.RedirectedWrite.IOs}
+			c = splitCount{
+				k.DirectRead.IOs, k.DirectWrite.IOs, k.RedirectedRead.IOs, k.RedirectedWrite.IOs, k.CachedRead.IOs,
+			}
 			release()
 		}
 		out[v.Name()] = c
@@ -275,19 +277,22 @@ func (prof *Profiler) splitCounts() map[string]splitCount {
 	return out
 }
 
-// splitCount counts direct reads, direct writes, redirected reads and redirected writes.
-type splitCount [4]uint64
+// splitCount counts direct reads, direct writes, redirected reads, redirected writes and cached reads.
+type splitCount [5]uint64
 
 // since returns the rates between before and c. A counter that fell, because the volume was
 // attached again, gives zero.
 func (c splitCount) since(before splitCount, window time.Duration) api.Split {
-	var rate [4]float64
+	var rate [len(c)]float64
 	for i := range c {
 		if c[i] >= before[i] {
 			rate[i] = float64(c[i]-before[i]) / window.Seconds()
 		}
 	}
-	return api.Split{DirectRead: rate[0], DirectWrite: rate[1], RedirectedRead: rate[2], RedirectedWrite: rate[3]}
+	return api.Split{
+		DirectRead: rate[0], DirectWrite: rate[1], RedirectedRead: rate[2], RedirectedWrite: rate[3],
+		CachedRead: rate[4],
+	}
 }
 
 // roundTrips returns the TCP round-trip times by initiator.
@@ -423,6 +428,7 @@ func addSplit(sum, s *api.Split) {
 	sum.DirectWrite += s.DirectWrite
 	sum.RedirectedRead += s.RedirectedRead
 	sum.RedirectedWrite += s.RedirectedWrite
+	sum.CachedRead += s.CachedRead
 }
 
 // coordinatorOf returns the name of a volume's coordinator, or "" if it has none.

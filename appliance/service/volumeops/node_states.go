@@ -81,6 +81,7 @@ func (svc *Service) LocalState(v *volumes.Volume) api.VolumeNode {
 	row.Reason = row.ReasonText()
 	row.Counters, row.FencingMethod = att.Counters(), att.Fencer.Method()
 	row.DeviceSize, _ = att.DeviceSize()
+	row.ReadCache = att.ReadCacheStatus()
 	return row
 }
 

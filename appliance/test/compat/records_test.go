@@ -40,7 +40,8 @@ var rewrittenRecords = map[string]string{
 // fieldFeatures has, for each field that the previous release ignores, the feature that a command requires before it
 // sets the field.
 var fieldFeatures = map[string]string{
-	"network.noClients": api.FeatureRevocation,
+	"network.noClients":  api.FeatureRevocation,
+	"volume.noReadCache": api.FeatureVolumeSettings,
 }
 
 // harmlessFields has the new fields that the previous release may ignore or drop, and why nothing is lost.

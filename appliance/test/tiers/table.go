@@ -47,7 +47,7 @@ const (
 	webEnv        = long + " LUNAR_OIDC_PROVIDER=$ROOT/build/oidc/provider.mjs LUNAR_SHOTS=$ROOT/build/web"
 
 	aboutDataPath = "datapath/coordinator datapath/volume datapath/layout datapath/protocol datapath/wire " +
-		"datapath/filesystem datapath/device"
+		"datapath/filesystem datapath/device datapath/readcache"
 	aboutFailover = "node/failover node/fence node/lease cluster/elections"
 	aboutEngine   = "datapath/md datapath/gate datapath/device/nbddev datapath/front datapath/device/mapper"
 	aboutMD       = aboutEngine + " datapath/drbdmeta node/mirror/convert"

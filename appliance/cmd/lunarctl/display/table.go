@@ -64,7 +64,7 @@ const columnGap = "  "
 // optionalColumns are dropped on a narrow terminal, in this order.
 var optionalColumns = []string{
 	"WHEN", "TASK", "LANE", "SERIAL", "IN-FLIGHT", "AUTOMETRIC", "FAMILY", "DAEMON", "HOLD", "PORTAL", "COMMANDS", "VOTE", "JOINED",
-	"METADATA", "ID", "BEGUN", "EVERY", "LAST-SUCCESS",
+	"CACHE-MEMORY", "METADATA", "CACHED-READ", "ID", "BEGUN", "EVERY", "LAST-SUCCESS",
 	"FILESYSTEM", "CHAP", "SINCE", "NODES", "DEVICE", "R-P50", "W-P50", "RTT-P50", "JITTER", "EXCLUSIVE", "SESSIONS", "ALLOW", "SNAPSHOT",
 }
 

@@ -19,13 +19,14 @@ func (screen Screen) Top(t *api.Top, once bool) error {
 	_, _ = Fprintf(screen.Out, "%s  over %v, via node %s\n\n",
 		TimeCell(t.Time), t.Window.Round(time.Millisecond), t.Node)
 	const rates = " R-IOPS W-IOPS READ-BW WRITE-BW R-P50 R-P99 W-P50 W-P99"
-	err := printRows(screen, t.Nodes, "NODE SESSIONS"+rates+" DIRECT", func(n *api.TopNode) []string {
-		return append(append([]string{n.Node, strconv.Itoa(n.Sessions)}, rateCells(&n.Rates)...), directShare(&n.Split))
+	const shares = " DIRECT CACHED"
+	err := printRows(screen, t.Nodes, "NODE SESSIONS"+rates+shares, func(n *api.TopNode) []string {
+		return slices.Concat([]string{n.Node, strconv.Itoa(n.Sessions)}, rateCells(&n.Rates), shareCells(&n.Split))
 	})
 	if err == nil {
 		err = screen.printSection(t.Volumes != nil, func() error {
-			return printRows(screen, t.Volumes, "VOLUME COORDINATOR"+rates+" DIRECT", func(v *api.TopVolume) []string {
-				return append(append([]string{v.Volume, v.Coordinator}, rateCells(&v.Rates)...), directShare(&v.Split))
+			return printRows(screen, t.Volumes, "VOLUME COORDINATOR"+rates+shares, func(v *api.TopVolume) []string {
+				return slices.Concat([]string{v.Volume, v.Coordinator}, rateCells(&v.Rates), shareCells(&v.Split))
 			})
 		})
 	}
@@ -89,14 +90,21 @@ func rateCells(r *api.Rates) []string {
 	}
 }
 
-// directShare formats the percentage of direct I/O, or returns "" without I/O.
-func directShare(s *api.Split) string {
+// shareCells formats the share of all I/O that is direct, and the share of the reads that the cache has served.
+func shareCells(s *api.Split) []string {
 	direct := s.DirectRead + s.DirectWrite
-	all := direct + s.RedirectedRead + s.RedirectedWrite
+	return []string{
+		shareCell(direct, direct+s.RedirectedRead+s.RedirectedWrite),
+		shareCell(s.CachedRead, s.DirectRead+s.RedirectedRead),
+	}
+}
+
+// shareCell formats a percentage, or returns "" if all is 0.
+func shareCell(part, all float64) string {
 	if all == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%.0f%%", 100*direct/all)
+	return fmt.Sprintf("%.0f%%", 100*part/all)
 }
 
 func perSecond(n float64) string {

@@ -34,14 +34,22 @@ func (screen Screen) VolumeTables(v *api.VolumeDetail, snapshots *api.SnapshotSp
 	if multipath {
 		header += " PATHS"
 	}
+	header += " CACHED-READ CACHE-MEMORY"
 	return printRows(screen, v.Nodes, header, func(n *api.VolumeNode) []string {
 		row := []string{n.Node, string(n.State), n.Reason, countCell(n.DirectRead), countCell(n.DirectWrite),
 			countCell(n.RedirectedRead), countCell(n.RedirectedWrite), countCell(n.Metadata)}
 		if multipath {
 			row = append(row, n.Paths.String())
 		}
-		return row
+		return append(row, countCell(n.CachedRead), cacheMemoryCell(n.ReadCache))
 	})
+}
+
+func cacheMemoryCell(s *api.ReadCacheStatus) string {
+	if s == nil || s.Limit == 0 {
+		return ""
+	}
+	return api.RoundSize(s.Memory) + "/" + api.RoundSize(s.Limit)
 }
 
 // Ejected says what has become of a volume that was as v, and what waits for it.

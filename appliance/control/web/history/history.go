@@ -49,6 +49,7 @@ func sampleOf(top *api.Top) api.LoadSample {
 		s.WriteBytes += float32(n.Write.Bandwidth)
 		s.Direct += float32(n.Split.DirectRead + n.Split.DirectWrite)
 		s.Redirected += float32(n.Split.RedirectedRead + n.Split.RedirectedWrite)
+		s.CachedIOPS += float32(n.Split.CachedRead)
 		s.P50, s.P99 = max(s.P50, n.All.P50), max(s.P99, n.All.P99)
 	}
 	return s
@@ -77,6 +78,7 @@ func merge(a, b api.LoadSample) api.LoadSample {
 		ReadIOPS: mean(a.ReadIOPS, b.ReadIOPS), WriteIOPS: mean(a.WriteIOPS, b.WriteIOPS),
 		ReadBytes: mean(a.ReadBytes, b.ReadBytes), WriteBytes: mean(a.WriteBytes, b.WriteBytes),
 		Direct: mean(a.Direct, b.Direct), Redirected: mean(a.Redirected, b.Redirected),
+		CachedIOPS: mean(a.CachedIOPS, b.CachedIOPS),
 	}
 }
 

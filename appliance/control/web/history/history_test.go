@@ -16,6 +16,7 @@ var midnight = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 // twoNodes is a measurement in which each of two nodes reads at that rate.
 func twoNodes(at time.Time, iops float64, p99 time.Duration) *api.Top {
 	n := api.TopNode{Rates: api.Rates{Read: api.Flow{IOPS: iops}, All: api.Flow{P99: p99}}}
+	n.Split.CachedRead = iops / 2
 	return &api.Top{Time: at, Nodes: []api.TopNode{n, n}}
 }
 
@@ -26,7 +27,8 @@ func TestDayHasMeanRateAndWorstLatency(t *testing.T) {
 	s.Add(twoNodes(midnight.Add(2*Window), 600, time.Millisecond))
 	h := s.Until(midnight.Add(time.Minute))
 	day := h.Day.Samples
-	if len(h.Hour.Samples) != 3 || len(day) != 1 || day[0].ReadIOPS != 600 || day[0].P99 != time.Second {
+	if len(h.Hour.Samples) != 3 || len(day) != 1 || day[0].ReadIOPS != 600 || day[0].CachedIOPS != 300 ||
+		day[0].P99 != time.Second {
 		t.Errorf("%+v", h)
 	}
 }

@@ -68,6 +68,13 @@ func (s Series) Add(name string, more Counts) {
 	s[name] = c
 }
 
+// hitsPrefix precedes the name of a series in that of its companion, whose Reads are the hits of the read cache. A
+// seventh count would change the format of the files and of the answers to other nodes, which release 0.8 reads too.
+const hitsPrefix = "hits/"
+
+// AddHits records reads of a series that the read cache has served.
+func (s Series) AddHits(name string, hits float64) { s.Add(hitsPrefix+name, Counts{Reads: hits}) }
+
 // resolutionTier stores I/O at one resolution.
 type resolutionTier struct {
 	log  segmentLog

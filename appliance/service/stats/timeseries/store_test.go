@@ -50,8 +50,25 @@ func TestPeaksSurviveAndNodesMerge(t *testing.T) {
 	addMinutes(t, other, origin, 1)
 	r := everything(other, hour)
 	r.Merge(everything(s, hour))
-	if want := (Step{Counts{Reads: 3600, Writes: 2, Wait: 45000, Peak: 4500}, hour}); r.Steps[origin] != want {
+	if want := (Step{Counts{Reads: 3600, Writes: 2, Wait: 45000, Peak: 4500}, 0, hour}); r.Steps[origin] != want {
 		t.Errorf("%v, want %v", r.Steps[origin], want)
+	}
+}
+
+// The other node has recorded no hits, like one of release 0.8.
+func TestHitsStayBesideTheirSeries(t *testing.T) {
+	dir, other := t.TempDir(), Open(t.TempDir())
+	addMinutes(t, other, origin, 1)
+	series := Series{"a": {Reads: 60}}
+	series.AddHits("a", 45)
+	series.AddHits("b", 1)
+	must(t, Open(dir).Add(time.Unix(origin, 0), time.Minute, series))
+	for _, step := range []int64{minute, 5 * minute, hour} {
+		r := everything(other, step)
+		r.Merge(everything(Open(dir), step))
+		if s := r.Steps[origin]; s.Hits != 45 || s.Counts[Reads] != 120 || r.Hits["a"] != 45 || len(r.Sums) != 1 {
+			t.Errorf("step %d: %+v", step, r)
+		}
 	}
 }
 
