@@ -6,10 +6,13 @@ import { Chart } from './chart.js';
 const minute = 60000, hour = 60 * minute;
 const spans = [[5 * minute, '5 minutes'], [hour, '1 hour'], [24 * hour, '24 hours']];
 const line = (name, style, field) => ({ name, class: style, of: (s) => s[field] });
+const cached = (style) => ({ name: 'read from cache', class: style, of: (s) => s.cachedIOPS ?? 0 });
 
 export const chartKinds = {
   iops: { title: 'IOPS', format: count, floor: 10,
     series: [line('read', 's1', 'readIOPS'), line('write', 's2', 'writeIOPS')] },
+  iopsAndHits: { title: 'IOPS', format: count, floor: 10,
+    series: [line('read', 's1', 'readIOPS'), line('write', 's2', 'writeIOPS'), cached('s3')] },
   throughput: { title: 'Throughput', format: rate, floor: 2048, binary: true,
     series: [line('read', 's1', 'readBytes'), line('write', 's2', 'writeBytes')] },
   latency: { title: 'Latency', format: nanos, floor: 1e5,
@@ -19,7 +22,7 @@ export const chartKinds = {
   capacity: { title: 'Capacity, 30 days', format: bytes, floor: 2048, binary: true,
     series: [line('used', 's1', 'used'), line('size', 's2', 'size')] },
   path: { title: 'IOPS by path', format: count, floor: 10,
-    series: [line('direct', 's1', 'direct'), line('redirected', 's3', 'redirected')] },
+    series: [line('direct', 's1', 'direct'), line('redirected', 's3', 'redirected'), cached('s2')] },
 };
 
 let chosen = 0; // the span that the user picked; until then the shortest that shows everything

@@ -22,12 +22,14 @@ export function show(main, signal) {
 function rates(caption, rows, own, split) {
   const cols = [...own, ['Read IOPS', (r) => count(r.read.iops)], ['Write IOPS', (r) => count(r.write.iops)], ['Read', (r) => rate(r.read.bytesPerSecond)], ['Write', (r) => rate(r.write.bytesPerSecond)],
     ['p50', (r) => nanos(r.all.p50Ns)], ['p99', (r) => nanos(r.all.p99Ns)], ['Slowest', (r) => nanos(r.all.maxNs)]];
-  if (split) cols.push(['Redirected', (r) => share(r.split)]);
+  if (split) cols.push(['Redirected', (r) => share(r.split)], ['Cached reads', (r) => cachedShare(r.split)]);
   return table(caption, cols.map(([n]) => n), (rows || []).map((r) => cols.map(([, f]) => f(r))), 'No I/O at the moment.');
 }
 
 function share(s) {
   const redirected = s.redirectedRead + s.redirectedWrite;
-  const all = redirected + s.directRead + s.directWrite;
-  return all ? `${Math.round((redirected / all) * 100)} %` : '–';
+  return percent(redirected, redirected + s.directRead + s.directWrite);
 }
+
+const cachedShare = (s) => percent(s.cachedRead, s.directRead + s.redirectedRead);
+const percent = (part, all) => (all ? `${Math.round((part / all) * 100)} %` : '–');

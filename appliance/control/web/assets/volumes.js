@@ -8,6 +8,7 @@ import { drainVolume } from './pages/drain.js';
 import { convertSnapshots } from './pages/snapshot-format.js';
 import { defragmentSetting, defragmentStatus } from './pages/auto-defragment.js';
 import { copyTable, mirrorActions, mirrorFacts } from './pages/mirror.js';
+import { readCacheTable } from './pages/read-cache.js';
 import { changeSettings } from './pages/volume-settings.js';
 import { backUpNow } from './pages/restore.js';
 
@@ -43,6 +44,7 @@ function card(v, nodes, signal) {
       `SAN paths of ${session.node}`, v.paths?.total > 1 ? sanPaths(v.paths) : null,
       'Allocation unit', v.allocationUnit ? bytes(v.allocationUnit) : null,
       'Snapshot format', v.snapshotFormat, 'Auto-defragment', defragmentSetting(v),
+      'Read cache', v.readCache === false ? 'off' : null,
       'Can grow by', v.growable ? bytes(v.growable) : null, 'Auto-grow', v.autoGrow ? 'on, when the disk is enlarged' : null),
     h('div', { class: 'buttons small' }, button('Details', () => details(v.name, signal), { key: `details ${v.name}` }),
       h('a', { class: 'button', href: `#/images?volume=${seg(v.name)}`, 'data-key': `images ${v.name}` }, 'Images'),
@@ -73,7 +75,8 @@ function details(name, signal) {
         table('Nodes', ['Node', 'State', 'Reason', 'SAN paths', 'Disk size', 'Direct I/Os read / write',
           'Redirected I/Os read / write', 'Metadata'], v.nodes.map((n) => [h('strong', {}, n.node), pill(n.state, n.reason),
           reason(n, name) || '–', sanPaths(n.paths) || '–', n.deviceSize ? bytes(n.deviceSize) : '–',
-          `${count(n.directRead.ios)} / ${count(n.directWrite.ios)}`, `${count(n.redirectedRead.ios)} / ${count(n.redirectedWrite.ios)}`, count(n.metadata.ios)]), 'No node has this volume.'));
+          `${count(n.directRead.ios)} / ${count(n.directWrite.ios)}`, `${count(n.redirectedRead.ios)} / ${count(n.redirectedWrite.ios)}`, count(n.metadata.ios)]), 'No node has this volume.'),
+        readCacheTable(v));
     }, (e) => { if (e) fill(body, problem(e)); });
     return h('p', { class: 'about' }, 'Querying all nodes …');
   }, { wide: true, onclose: () => end.abort() });

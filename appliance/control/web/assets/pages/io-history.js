@@ -49,7 +49,9 @@ class HistoryView {
   reading = new AbortController();
   notes = h('div', {});
   list = h('div', {}, h('p', { class: 'empty' }, 'Reading …'));
-  charts = [chartKinds.meanLatency, chartKinds.iops, chartKinds.throughput].map(
+  /** Hits of the read cache are not recorded for single images and hosts. */
+  iops = !this.query.name || this.query.kind === 'volume' ? chartKinds.iopsAndHits : chartKinds.iops;
+  charts = [chartKinds.meanLatency, this.iops, chartKinds.throughput].map(
     (kind) => new Chart(kind, (/** @type {number} */ at) => this.pick(at)),
   );
 
