@@ -18,12 +18,12 @@ const (
 
 // CacheMiB returns the limit of the read cache for a number of rings and bytes of memory. 0 means no cache.
 //
-// The cache never returns its memory, so the default takes only what the other limits leave. A configured size may also
-// take as much as the default buffer pool may, since few nodes reach all of their limits at once.
+// The cache never returns its memory, so the default takes only what jobs, buffers and layouts leave. A configured size
+// may also take as much as the default buffer pool may, since few nodes reach all of their limits at once.
 func (e *Engine) CacheMiB(rings int, total uint64) int {
 	totalMiB := int(total >> 20)
 	jobsMiB := int(memory.JobsShare(total) >> 20)
-	room := totalMiB - jobsMiB - e.PoolMiB(rings, total) - ZeroCopyMiB(rings, total) - layoutsAndProgramMiB
+	room := totalMiB - jobsMiB - e.PoolMiB(rings, total) - layoutsAndProgramMiB
 	room -= room / cacheIndexDivisor
 	size := min(e.ReadCacheMiB, max(room, lockableMiB(total)))
 	if e.ReadCacheMiB == 0 {
