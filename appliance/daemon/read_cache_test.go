@@ -113,14 +113,11 @@ func TestCachedBlocksFollowTheMembers(t *testing.T) {
 	c := newTestCluster(t, 2)
 	t.Cleanup(c.stop)
 	c.exportImage(t)
-	for _, b := range c.all {
-		b.awaitCachedBlocks(api.CachesShared, "")
-	}
-	for _, want := range []api.CachedBlocks{api.CachesNone, api.CachesShared} {
-		change := api.ChangeVolume{ReadCache: new(want != api.CachesNone)}
-		_, err := c.all[0].client.ChangeVolume(t.Context(), "Volume1", change)
+	c.all[0].awaitCachedBlocks(api.CachesShared, "")
+	for i, reason := range []string{"setting is off", "redirected"} { // n2 shares the coordinator's kernel
+		_, err := c.all[0].client.ChangeVolume(t.Context(), "Volume1", api.ChangeVolume{ReadCache: new(i == 1)})
 		must(t, err)
-		c.all[1].awaitCachedBlocks(want, "")
+		c.all[1].awaitCachedBlocks(api.CachesNone, reason)
 	}
 	must(t, c.all[1].client.LeaveCluster(t.Context(), api.Leave{}))
 	c.all[0].awaitCachedBlocks(api.CachesAll, "")
