@@ -110,7 +110,7 @@ var applianceLayers = []Layer{
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire", "datapath/wire/mux", "datapath/wire/nbd",
 		"appliance/node/mirror/convert", "appliance/node/mirror/raid", "datapath/drbdmeta", "datapath/front",
 		"datapath/gate", "datapath/gate/gateproc", "datapath/gate/link", "datapath/gate/machine", "datapath/md",
-		"iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
+		"datapath/readcache", "iscsi", "iscsi/pdu", "iscsi/scsi", "netft",
 	}},
 	{"appliance/node/mirror/convert", []string{
 		"appliance/cluster", "datapath/device", "datapath/drbdmeta", "datapath/md",
@@ -122,7 +122,7 @@ var applianceLayers = []Layer{
 		"appliance/node/mirror/raid", "bpf", "datapath/drbdmeta", "datapath/gate/gateproc", "datapath/md",
 		"datapath/coordinator", "datapath/device", "datapath/filesystem", "datapath/layout", "datapath/protocol",
 		"datapath/trace", "datapath/uring", "datapath/volume", "datapath/wire/nbd", "iscsi", "iscsi/scsi", "netft",
-		"appliance/internal/volumesetting",
+		"appliance/internal/volumesetting", "datapath/readcache",
 	}},
 	{"appliance/control", []string{
 		"appliance/api", "appliance/cluster", "appliance/config", "appliance/docs", "appliance/internal",
