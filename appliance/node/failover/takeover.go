@@ -190,9 +190,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	}
 	pt.mounted.Store(own.coord)
 	pt.mgr.reportDiscarded(ctx, pt.v, own.coord)
-	if previous := fencedPredecessor(t, pt.mgr.deps.Node); previous != nil {
-		own.coord.Expel(protocol.NodeID(previous.Node), previous.Incarnation)
-	}
+	pt.expelFencedPredecessor(own)
 	if err = pt.guardMount(own.coord); err == nil {
 		err = own.coord.Hello(ctx, protocol.NodeID(pt.mgr.deps.Node), t.Incarnation)
 	}
@@ -203,11 +201,7 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		err = recordStep(ctx, store.CallTimeout, t.Mounted) // last: the others connect at once
 	}
 	if err == nil {
-		pt.mu.Lock() // a stop either has cancelled ctx, or finds pt.own
-		if err = ctx.Err(); err == nil {
-			pt.own = own
-		}
-		pt.mu.Unlock()
+		err = pt.adoptTerm(ctx, own)
 	}
 	if err != nil {
 		return nil, errors.Join(err, pt.closeMount(context.WithoutCancel(ctx), own))
@@ -218,6 +212,23 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 	pt.ApplyHolds(view.Holds[pt.v.ID])
 	pt.mgr.Work.changed.Signal()
 	return own, nil
+}
+
+func (pt *Participant) expelFencedPredecessor(own *mountedTerm) {
+	if previous := fencedPredecessor(own.term, pt.mgr.deps.Node); previous != nil {
+		own.coord.Expel(protocol.NodeID(previous.Node), previous.Incarnation)
+	}
+}
+
+// adoptTerm makes own the participant's term. A stop either has cancelled ctx, or finds pt.own.
+func (pt *Participant) adoptTerm(ctx context.Context, own *mountedTerm) error {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	pt.own = own
+	return nil
 }
 
 // recordMount stores the volume's device, file system type and UUID in the database, and its ID on it.
