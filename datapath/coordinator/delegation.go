@@ -102,6 +102,10 @@ func (d *readDelegator) delegateFront(id protocol.HolderID, window layout.Range)
 	for _, run := range d.quietRuns(front.Intersect(layout.Range{Len: im.length})) {
 		extents = d.appendShared(extents, onDisk, run)
 	}
+	if remote && len(extents) > 0 {
+		h.delegationEnd = im.table.NextRecall()
+		im.holders[id] = h
+	}
 	defer d.account()
 	return extents, im.table.Delegate(extents, remote)
 }

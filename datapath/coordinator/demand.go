@@ -28,7 +28,7 @@ type remoteGrants struct {
 	im         *image
 	regions    recentRegions
 	granting   bool // a grant is being prepared
-	forReading bool // a grant has left out write access because the image was being cloned
+	forReading bool // a grant has left out write access because of defersWriting
 }
 
 // recentRegions tracks which regions of an image had blocks allocated recently.
@@ -60,7 +60,7 @@ func (o *recentRegions) settled(region int64, now time.Time) bool {
 // withheld. The caller holds image.mu.
 func (rg *remoteGrants) grantOnDemand(r layout.Range) {
 	c := rg.im.c
-	if rg.forReading && !rg.im.isCloned() {
+	if rg.forReading && !rg.defersWriting() {
 		rg.forReading = false
 		rg.im.table.MarkMissing(protocol.Everywhere)
 	}
@@ -140,25 +140,30 @@ func (rg *remoteGrants) fromFirstDue(window layout.Range) layout.Range {
 	return layout.Range{}
 }
 
+// defersWriting reports whether no write access may be granted yet: the image is being cloned (CloneBeforeChange), or
+// read delegations of an earlier term remain (MarkBeforeDelegation).
+func (rg *remoteGrants) defersWriting() bool {
+	return rg.im.isCloned() || rg.im.c.term.HasOldDelegations()
+}
+
 // grantFront grants whole regions at the start of a frozen window, and returns their end.
-// CloneBeforeChange: it grants no write access to an image that is being cloned.
 func (rg *remoteGrants) grantFront(window layout.Range) (end int64, err error) {
-	cloned := rg.im.isCloned() // first: a clone may end meanwhile, but none can begin
+	deferred := rg.defersWriting() // first: its reasons may end meanwhile, but none can begin
 	rg.im.audit.checkGrants(window)
 	rg.im.audit.checkLayout(window)
 	extents, front, err := filesystem.FirstExtents(rg.im.file, window, maxFrozenExtents)
 	if err != nil {
 		return 0, err
 	}
-	if rg.im.readOnly || cloned || rg.im.c.opts.SoleWriter {
+	if rg.im.readOnly || deferred || rg.im.c.opts.SoleWriter {
 		extent.ForbidWrites(extents)
 	}
 	front.Len &^= protocol.Region - 1
-	return front.End(), rg.grant(front, extents, cloned)
+	return front.End(), rg.grant(front, extents, deferred)
 }
 
 // grant grants a frozen window, which has these extents, to the remote holders.
-func (rg *remoteGrants) grant(window layout.Range, extents []layout.Extent, cloned bool) error {
+func (rg *remoteGrants) grant(window layout.Range, extents []layout.Extent, deferred bool) error {
 	rg.im.mu.Lock()
 	defer rg.im.mu.Unlock()
 	r := window.Intersect(layout.Range{Len: rg.im.layout.Size()})
@@ -179,7 +184,7 @@ func (rg *remoteGrants) grant(window layout.Range, extents []layout.Extent, clon
 		return err
 	}
 	rg.im.table.Grant(r)
-	rg.forReading = rg.forReading || cloned && !rg.im.readOnly
+	rg.forReading = rg.forReading || deferred && !rg.im.readOnly
 	for _, part := range staying {
 		rg.im.table.Withdraw(part)
 	}

@@ -27,6 +27,7 @@
 //   - RecallBeforeChange: a change runs once every holder has returned its range (image.change).
 //   - ForgetBeforeChange: a local holder's address of a block ends before that block moves (addresses.go).
 //   - DelegatedStays: a delegated block neither changes nor moves before a recall (delegation.go).
+//   - MarkBeforeDelegation: a later term learns that other nodes may hold delegations (delegation_mark.go).
 //   - RemoveBeforeChange: a change first removes its blocks from this node's read cache (cached_blocks.go).
 //   - BlocksStay: a block that an overwrite could move is not granted for writing (cowfork.go).
 //   - NeighboursStay: a fill rewrites only blocks that nobody else can write meanwhile (unit.go).

@@ -42,6 +42,7 @@ const (
 	writeAfterRecall                   // after a recall of remote holders' grants and of all delegations
 	writePartial                       // partial blocks, which XFS would buffer
 	writeAfterLoading                  // its range is not loaded yet
+	writeAfterClaims                   // in place, once no node holds delegations of an earlier term
 )
 
 // chooseMode returns the mode for a write of r. The caller holds mu, and r at least shared.
@@ -49,6 +50,9 @@ func (im *image) chooseMode(r layout.Range) writeMode {
 	unit := im.writeUnit()
 	switch {
 	case (r.Off|r.Len)&(unit-1) == 0 && im.layout.Is(r, layout.State.Writable) && !im.table.Delegated(r):
+		if im.c.term.HasOldDelegations() {
+			return writeAfterClaims
+		}
 		return writeInPlace
 	case im.load.isDue(protocol.Regions(r)):
 		return writeAfterLoading
@@ -103,6 +107,11 @@ func (im *image) writeByMode(ctx context.Context, wait changeWait, r layout.Rang
 			return err
 		case mode == writeAfterLoading:
 			if err := im.load.require(ctx, r); err != nil {
+				return err
+			}
+			continue
+		case mode == writeAfterClaims:
+			if err := im.c.term.AwaitOldDelegations(ctx); err != nil {
 				return err
 			}
 			continue

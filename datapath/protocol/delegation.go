@@ -14,6 +14,15 @@ type Delegation struct {
 	Futile bool
 }
 
+// RecallOfDelegations returns the recall that ends all of a holder's read delegations of an image. It takes no grant,
+// and no grant ends it. Its range is empty and lies beyond every image, unlike that of any change.
+func RecallOfDelegations(call Call, number uint64) Recall {
+	return Recall{Call: call, Number: number, Range: layout.Range{Off: layout.MaxSize}}
+}
+
+// EndsOnlyDelegations reports whether r is a RecallOfDelegations.
+func (r Recall) EndsOnlyDelegations() bool { return r == RecallOfDelegations(r.Call, r.Number) }
+
 // Delegate records that a holder has a read delegation of the extents, which are sorted. The caller holds their
 // regions exclusively through an Op. No holder may be able to write the extents, and none of their regions is kept.
 func (t *RangeTable) Delegate(extents []layout.Extent, remote bool) error {

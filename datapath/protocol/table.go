@@ -98,6 +98,12 @@ func (t *RangeTable) NextGeneration() uint64 {
 	return t.generation
 }
 
+// NextRecall numbers a recall.
+func (t *RangeTable) NextRecall() uint64 {
+	t.recalls++
+	return t.recalls
+}
+
 // Begin queues op. It returns op if that got its range at once.
 func (t *RangeTable) Begin(op *Op) (admitted []*Op) {
 	t.ops = append(t.ops, op)
@@ -112,8 +118,7 @@ func (t *RangeTable) admit() (admitted []*Op) {
 		}
 		op.admitted = true
 		if op.Change {
-			t.recalls++
-			op.Number = t.recalls
+			op.Number = t.NextRecall()
 			op.awaited = t.recallTargets(op)
 		}
 		admitted = append(admitted, op)

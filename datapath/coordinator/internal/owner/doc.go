@@ -9,5 +9,6 @@
 //
 //   - A volume of another cluster or node, or of a later epoch, is refused unless it is taken over.
 //   - While the volume has chains, its owner has their token. A release that knows no chains therefore refuses it.
+//   - Only SetDelegationMark changes the mark of read delegations. Release 0.8 refuses a volume that has it.
 //   - The evidence of a repair is read before the term changes anything.
 package owner

@@ -24,12 +24,18 @@ import (
 // While the volume has chains, their token follows as a third word. Release 0.7 would overwrite images without saving
 // anything, but cannot parse that and refuses the volume. If it is forced to mount it, it drops the token, and the
 // snapshots are unverified from then on. The fourth word is the generation, which release 0.8 ignores and drops.
+//
+// While other nodes may hold read delegations, the epoch ends with the delegationMark.
 const ownerAttribute = "trusted.lunar.owner"
 
 // tokenAdvice follows the token, since release 0.7 prints the attribute when it refuses the volume.
 const tokenAdvice = " (has copy-before-write snapshots: do not force it; upgrade, and run lunarctl snapshot convert)"
 
-// noCluster stands for the cluster of a volume that has a token but no owner.
+// delegationMark is part of the epoch, because release 0.8 must refuse the volume, and would ignore a further word. That
+// release prints the attribute then.
+const delegationMark = "+read-cache-needs-0.9"
+
+// noCluster stands for the cluster of a volume that has a token or the delegationMark, but no owner.
 const noCluster = "-"
 
 // maxOwner bounds the attribute.
@@ -45,13 +51,18 @@ type volumeOwner struct {
 	token   string
 
 	generation string // of the chains' status; see chain.Store.SetToken
+	delegated  bool   // it has the delegationMark
 }
 
 func (o volumeOwner) String() string {
-	if o.token == "" {
-		return o.cluster + " " + strconv.FormatUint(o.epoch, 10)
+	s := cmp.Or(o.cluster, noCluster) + " " + strconv.FormatUint(o.epoch, 10)
+	if o.delegated {
+		s += delegationMark
 	}
-	return fmt.Sprintf("%s %d %s %s", cmp.Or(o.cluster, noCluster), o.epoch, o.token, o.generation) + tokenAdvice
+	if o.token == "" {
+		return s
+	}
+	return s + " " + o.token + " " + o.generation + tokenAdvice
 }
 
 // knownEpoch returns the epoch of the last term, or 0 if no cluster has recorded it.
@@ -73,14 +84,15 @@ func parseOwner(s string) (volumeOwner, error) {
 	if generation, _, _ = strings.Cut(generation, " "); !tokenPattern.MatchString(generation) {
 		generation = ""
 	}
+	number, delegated := strings.CutSuffix(number, delegationMark)
 	epoch, err := strconv.ParseUint(number, 10, 64)
 	if !ok || cluster == "" || err != nil || hasToken && !tokenPattern.MatchString(token) {
 		return volumeOwner{}, fmt.Errorf("the owner of the volume, %q, is not readable: %w", s, ErrForeign)
 	}
-	if hasToken && cluster == noCluster {
+	if (hasToken || delegated) && cluster == noCluster {
 		cluster = ""
 	}
-	return volumeOwner{cluster, epoch, token, generation}, nil
+	return volumeOwner{cluster, epoch, token, generation, delegated}, nil
 }
 
 func readOwner(m *filesystem.Mount, attribute string) (volumeOwner, error) {
@@ -134,6 +146,7 @@ type Claim struct {
 
 	repairFollows atomic.Bool // after PrepareForRepair
 	mu            sync.Mutex  // held while the owner attribute is changed; taken after NamesMu
+	delegated     bool        // the attribute may have the delegationMark; guarded by mu
 }
 
 // New returns a Claim of a volume that has just been mounted. OpenChains makes it.
@@ -164,6 +177,9 @@ func (cl *Claim) claimVolume(previous volumeOwner, distrust bool) error {
 	if err := cl.claimInheritance(previous); err != nil {
 		return err
 	}
+	if cl.delegated = previous.delegated; cl.delegated {
+		cl.term.InheritDelegations()
+	}
 	mine := volumeOwner{cluster: cl.opts.Cluster, epoch: cl.term.Epoch()}
 	switch {
 	case cl.vol.Chains.Empty():
@@ -179,26 +195,65 @@ func (cl *Claim) claimVolume(previous volumeOwner, distrust bool) error {
 	return cl.removeNodeMark() // only now, so that a crash leaves an owner
 }
 
-// writeOwner durably replaces the owner. The caller holds mu, or opens the volume.
-func (cl *Claim) writeOwner(o volumeOwner) (err error) {
-	root := cl.fs.Root()
+// writeOwner durably replaces the owner, and keeps the delegationMark. The caller holds mu, or opens the volume.
+func (cl *Claim) writeOwner(o volumeOwner) error {
 	if o.token != "" && o.generation == "" {
 		o.generation = newToken()
 	}
-	if o.cluster == "" && o.token == "" {
+	o.delegated = cl.delegated
+	changed, err := cl.setAttribute(o)
+	if err != nil {
+		return err
+	}
+	cl.vol.Chains.SetToken(o.token, o.generation)
+	if !changed {
+		return nil
+	}
+	return cl.fs.Root().Sync()
+}
+
+// setAttribute stores o without a commit, or removes the attribute if o has nothing to record.
+func (cl *Claim) setAttribute(o volumeOwner) (changed bool, err error) {
+	root := cl.fs.Root()
+	if o.cluster == "" && o.token == "" && !o.delegated {
 		err = filesystem.RemoveXattr(root, ownerAttribute)
 		if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.EOPNOTSUPP) {
-			cl.vol.Chains.SetToken("", "")
-			return nil
+			return false, nil
 		}
 	} else {
 		err = unix.Fsetxattr(int(root.Fd()), ownerAttribute, []byte(o.String()), 0)
 	}
 	if err != nil {
-		return fmt.Errorf("record the volume's owner: %w", err)
+		return false, fmt.Errorf("record the volume's owner: %w", err)
 	}
-	cl.vol.Chains.SetToken(o.token, o.generation)
-	return root.Sync()
+	return true, nil
+}
+
+// HasDelegationMark reports whether the volume may have the mark, from this term or an earlier one.
+func (cl *Claim) HasDelegationMark() bool {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	return cl.delegated
+}
+
+// SetDelegationMark durably sets or clears the mark that says that other nodes may hold read delegations.
+func (cl *Claim) SetDelegationMark(set bool) error {
+	cl.mu.Lock()
+	defer cl.mu.Unlock()
+	o, err := readOwner(cl.fs, ownerAttribute)
+	if err != nil {
+		return err
+	}
+	o.delegated = set
+	if _, err := cl.setAttribute(o); err != nil {
+		return err
+	}
+	cl.delegated = true // if the commit fails, the disk may have either value
+	if err := cl.fs.Root().Sync(); err != nil {
+		return err
+	}
+	cl.delegated = set
+	return nil
 }
 
 // SetToken gives the volume a token, before its first chain. The caller holds NamesMu.

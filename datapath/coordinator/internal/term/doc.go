@@ -4,6 +4,7 @@
 //   - term.go: calls, background work and the barrier
 //   - lane_calls.go: the calls of one lane, which need no shared lock
 //   - nodes.go, fence.go: the nodes' processes, and the fencing of silent ones
+//   - delegations.go: the wait for the read delegations of earlier terms
 //   - locks.go: file locks
 //   - cas_results.go: the results of COMPARE AND WRITE, which runs once in a term
 //   - stalls.go: passing stalled writes on to all nodes, under the rules of protocol/stall.go

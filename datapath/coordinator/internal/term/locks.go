@@ -110,6 +110,7 @@ func (t *Term) ClaimLocks(
 		return a, wrapStale(err)
 	}
 	t.fencer.recordClaim(node)
+	t.old.dropped(node)
 	lost, free, err := t.locks.Claim(node, claim, t.nodes.Claimable(node, claim.Since))
 	wakeLockWaiters(free)
 	if len(lost) > 0 {

@@ -42,6 +42,7 @@ func (t *Term) Acknowledge(_ context.Context, node protocol.NodeID, epoch uint64
 	passed, err := t.nodes.Acknowledge(node, epoch)
 	if err == nil {
 		t.stalls.acknowledge(node)
+		t.old.dropped(node)
 	}
 	if passed {
 		t.passBarrier()
@@ -62,6 +63,7 @@ func (t *Term) Expel(node protocol.NodeID, incarnation uint64) {
 		t.mu.Unlock()
 		return
 	}
+	t.old.dropped(node)
 	if t.nodes.Expel(node) {
 		t.passBarrier()
 	}

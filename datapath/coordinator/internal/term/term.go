@@ -63,6 +63,7 @@ type Term struct {
 	fencer     nodeFencer
 	stalls     stallExchange
 	cas        casResults
+	old        oldDelegations
 
 	handingOver atomic.Bool // see AnnounceHandover
 	down        atomic.Bool // after Shutdown
