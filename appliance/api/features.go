@@ -130,6 +130,8 @@ const (
 	FeatureAlertSilences = "alert-silences"
 	// FeatureFolderTokens means that a token can be confined to folders.
 	FeatureFolderTokens = "folder-tokens"
+	// FeatureReadCache means that a node, as coordinator, respects the read caches of other nodes.
+	FeatureReadCache = "read-cache"
 	// FeatureTOTP means that a node's console asks for TOTP codes.
 	FeatureTOTP = "totp"
 
@@ -174,6 +176,7 @@ var abilities = map[string]string{
 	FeatureFolderTokens:     "confine a token to a folder",
 	FeatureIdentityChoice:   "ask the other site whether it has stopped",
 	FeatureMDMirrors:        "use the mirror format of release 0.9",
+	FeatureReadCache:        "work with the read cache",
 	FeatureRevocation:       "end iSCSI sessions or close a network to hosts",
 	FeatureRecoveredImages:  "list or put back recovered images",
 	FeatureVolumeSettings:   "change several settings of a volume at once, or set its read cache",

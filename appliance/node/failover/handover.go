@@ -17,6 +17,7 @@ import (
 // handOver unmounts the volume cleanly and releases the term. If the mount may remain, it abandons the
 // term.
 func (pt *Participant) handOver(ctx context.Context, own *mountedTerm, req *handOverRequest) error {
+	own.coord.EndDelegations(ctx) // while I/O still runs
 	began := time.Now()
 	pt.markIOPaused(began)
 	own.coord.AnnounceHandover()

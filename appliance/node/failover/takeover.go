@@ -174,9 +174,11 @@ func (pt *Participant) mount(ctx context.Context, att *volumes.Attachment, t *el
 		},
 		Failed: func(err error) { pt.stopOwnTerm("the coordinator cannot continue: " + err.Error()) },
 
-		ReadCache:         pt.mgr.deps.ReadCache,
-		SoleWriter:        record.Mirrored(),
-		RemoteDelegations: func() bool { return true },
+		ReadCache:  pt.mgr.deps.ReadCache,
+		SoleWriter: record.Mirrored(),
+		RemoteDelegations: func() bool { // the other nodes of a mirror or of one kernel redirect their reads
+			return !record.Mirrored() && !pt.mgr.deps.SharesKernel && pt.mgr.deps.Membership.Current().AllHaveReadCache()
+		},
 
 		ProtectThick:    true,
 		CopyBeforeWrite: func() bool { return pt.mgr.useCopyBeforeWrite(own.ctx, pt.v) },

@@ -18,6 +18,8 @@ type ioDeadline struct {
 
 	working atomic.Bool // a function of whileValid is running, possibly after its interruption
 
+	until atomic.Pointer[time.Time] // see publish; nil while I/O must not run
+
 	mu sync.Mutex // guards what follows
 	deadlineState
 	stops uint64 // grows with each stop and resume of I/O; only run changes it
@@ -31,6 +33,7 @@ func (d *ioDeadline) renewed(at int64) {
 	defer d.m.guardMu.Unlock()
 	d.mu.Lock()
 	d.at = at
+	d.publish()
 	d.mu.Unlock()
 	if err := d.m.renewGuard(at); err != nil {
 		d.m.mgr.deps.Log.Error("cannot send the session deadline to the guard process", "error", err)
@@ -42,6 +45,7 @@ func (d *ioDeadline) renewed(at int64) {
 func (d *ioDeadline) sessionLost() {
 	d.mu.Lock()
 	d.at, d.lost = 0, true
+	d.publish()
 	d.mu.Unlock()
 	d.kick()
 }
@@ -136,6 +140,7 @@ func (d *ioDeadline) beginStep(now func() int64) ioStep {
 	defer d.mu.Unlock()
 	s := chooseIOStep(d.facts(now()))
 	d.deadlineState = s.after
+	d.publish()
 	if s.stop {
 		d.stops++
 	}
@@ -151,6 +156,7 @@ func (d *ioDeadline) resumed() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stopped, d.resuming = false, false
+	d.publish()
 	d.stops++
 }
 
@@ -159,6 +165,7 @@ func (d *ioDeadline) postponeResume() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stopped, d.resuming = true, true
+	d.publish()
 }
 
 // current returns the present state.

@@ -7,6 +7,7 @@
 //   - manager.go, membership.go: opening, starting and closing a membership
 //   - view.go: which nodes are members, and which have a session
 //   - deadline.go, next_step.go: stopping and resuming I/O, and the choice of when
+//   - read_cache.go: whether reads may be served from the cache
 //   - guard.go: starting, renewing and replacing the guard process
 //   - legs.go: the legs of mirrors, which every guard must have
 //   - incarnations.go: the next session waits for the I/O of the lost one

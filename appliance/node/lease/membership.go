@@ -53,6 +53,9 @@ type Membership struct {
 	suspects sync.Map    // the incarnations whose eviction is under way
 	leaderMu sync.Mutex  // held while the leader of the database is replaced
 
+	allHaveReadCache atomic.Bool
+	featureMu        sync.Mutex // held while that is updated
+
 	view     atomic.Pointer[elections.View]
 	members  atomic.Pointer[[]records.Member]
 	deadline *ioDeadline
@@ -66,7 +69,7 @@ func (m *Membership) openShared(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	m.members.Store(&members)
+	m.setMembers(members)
 	m.mgr.networks.Refresh(ctx, m)
 	if err := m.startGuard(ctx); err != nil {
 		return fmt.Errorf("guard process: %w", err)
@@ -111,7 +114,7 @@ func (m *Membership) Repeat(ctx context.Context, what string, do func() error) {
 
 // membersChanged applies a new list of members.
 func (m *Membership) membersChanged(ctx context.Context, members []records.Member) error {
-	m.members.Store(&members)
+	m.setMembers(members)
 	m.mgr.networks.Refresh(ctx, m)
 	m.mgr.exports.UpdatePeerPortals()
 	return nil
@@ -195,7 +198,23 @@ func (m *Membership) Ready() <-chan struct{} { return m.ready }
 func (m *Membership) View() *elections.View { return m.view.Load() }
 
 // SetView stores a new state of the elections.
-func (m *Membership) SetView(v *elections.View) { m.view.Store(v) }
+func (m *Membership) SetView(v *elections.View) {
+	m.view.Store(v)
+	m.updateReadCacheFeature()
+}
+
+func (m *Membership) setMembers(members []records.Member) {
+	m.members.Store(&members)
+	m.updateReadCacheFeature()
+}
+
+// FeaturesOf prefers a member's session to its record, which is out of date after the node went back a release.
+func (m *Membership) FeaturesOf(member *records.Member) []string {
+	if session, present := m.View().Nodes[member.Name]; present {
+		return session.Features
+	}
+	return member.Features
+}
 
 // Members returns the last known members. The caller must not change the slice.
 func (m *Membership) Members() []records.Member { return *m.members.Load() }

@@ -16,11 +16,7 @@ const oldNodePoll = time.Second
 // OldNodes returns the other members that run a release that is too old, or did when they last ran.
 func (m *Membership) OldNodes() (names []string) {
 	for _, member := range m.Members() {
-		features := member.Features
-		if session, present := m.View().Nodes[member.Name]; present {
-			features = session.Features
-		}
-		if member.Name != m.mgr.deps.Node && release.TooOld(features) {
+		if member.Name != m.mgr.deps.Node && release.TooOld(m.FeaturesOf(&member)) {
 			names = append(names, member.Name)
 		}
 	}

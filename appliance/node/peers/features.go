@@ -27,22 +27,14 @@ func (c *Client) Require(ctx context.Context, feature string) error {
 
 // RequireOf is Require for a command that concerns one node.
 func (c *Client) RequireOf(_ context.Context, member records.Member, feature string) error {
-	return api.RequireFeature(member.Name, featuresOf(c.deps.Membership.Current(), &member), feature)
-}
-
-// featuresOf prefers the session to the record, which is out of date after a node went back a release.
-func featuresOf(m *lease.Membership, member *records.Member) []string {
-	if session, present := m.View().Nodes[member.Name]; present {
-		return session.Features
-	}
-	return member.Features
+	return api.RequireFeature(member.Name, c.deps.Membership.Current().FeaturesOf(&member), feature)
 }
 
 // RecordFeatures copies each node's features from its session to its member record, until ctx ends.
 func (c *Client) RecordFeatures(ctx context.Context, m *lease.Membership) {
 	for clock.Sleep(ctx, featurePoll) == nil {
 		for _, member := range m.Members() {
-			features := featuresOf(m, &member)
+			features := m.FeaturesOf(&member)
 			if slices.Equal(features, member.Features) {
 				continue
 			}

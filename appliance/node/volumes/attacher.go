@@ -107,7 +107,7 @@ func (attacher *Attacher) attachDevice(
 		ID: r.ID, Name: r.Name, Node: protocol.NodeID(attacher.deps.Node), Device: dev, Engine: attacher.deps.Engine,
 		Log: attacher.deps.Log, Verify: att.lun.verify, Unreadable: unreadable,
 		Fenced: func(err error) { attacher.deps.Membership.ReportFenced(r.ID, err) }, Clock: attacher.deps.VolumeClock,
-		ReadCache: attacher.deps.ReadCache,
+		ReadCache: attacher.deps.ReadCache, LeaseHolds: attacher.deps.Membership.MayServeCached,
 	})
 	if err != nil {
 		att.unguard()
