@@ -47,12 +47,13 @@ type FenceResult struct {
 // FenceHere fences a node from the volumes that this node coordinates.
 func (mgr *Manager) FenceHere(ctx context.Context, o FenceRequest) FenceResult {
 	out := FenceResult{Proofs: map[string]string{}, Failed: map[string]string{}}
+	leaseEnd := time.Now().Add(elections.MaxTTL - o.Spent)
 	for _, v := range mgr.deps.Volumes.All() {
 		pt := mgr.Participant(v)
 		if pt == nil || pt.Coordinator(0) == nil || len(o.Volumes) > 0 && !slices.Contains(o.Volumes, v.ID) {
 			continue
 		}
-		proof, err := pt.fenceOnRequest(ctx, o)
+		proof, err := pt.fenceOnRequest(ctx, o, leaseEnd)
 		if err != nil {
 			out.Failed[v.ID] = err.Error()
 			continue
@@ -63,7 +64,7 @@ func (mgr *Manager) FenceHere(ctx context.Context, o FenceRequest) FenceResult {
 }
 
 // fenceOnRequest fences a node from the volume and makes the coordinator drop that node's grants.
-func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest) (fence.Proof, error) {
+func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest, leaseEnd time.Time) (fence.Proof, error) {
 	att, release := pt.v.Borrow()
 	if att == nil {
 		return fence.Proof{}, errors.New(pt.v.OfflineReason())
@@ -87,9 +88,14 @@ func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest) (fenc
 			return fence.Proof{Method: fence.Lease, Detail: "the node was already fenced"}, nil
 		}
 	}
-	proof, err := att.Fencer.Fence(ctx, o.victim(m.TTL))
+	victim := o.victim(m.TTL)
+	proof, err := att.Fencer.Fence(ctx, victim)
 	pt.mgr.deps.Counters.CountFencing(proof.Took, err)
 	if err != nil {
+		return proof, err
+	}
+	owner := elections.MountOwner{Node: o.Node, Incarnation: o.Incarnation}
+	if err := pt.awaitReadsEnd(ctx, owner, victim.Node, time.Until(leaseEnd)); err != nil {
 		return proof, err
 	}
 	if c := pt.Coordinator(0); c != nil {

@@ -24,7 +24,7 @@ func (pt *Participant) fenceUnresponsive(ctx context.Context, att *volumes.Attac
 }
 
 // fenceIncarnation ends an incarnation of a node, and returns nil once it provably cannot write to
-// the volume.
+// the volume, and serves no more reads.
 func (pt *Participant) fenceIncarnation(ctx context.Context, att *volumes.Attachment, owner elections.MountOwner, reason string) error {
 	m := pt.mgr.deps.Membership.Current()
 	left, err := m.Elections.Suspect(ctx, owner.Node, owner.Incarnation, reason)
@@ -59,7 +59,13 @@ func (pt *Participant) prove(
 		Silent: membership.Current().TTL - left,
 	}
 	if method := fence.Method(att.Fencer.Method()); method != fence.Reservations && method != fence.Mirror {
-		return pt.searchProof(ctx, att, owner, victim)
+		r := pt.searchProof(ctx, att, owner, victim)
+		if !r.readsEnded && (r.err == nil || errors.Is(r.err, errNotNeeded)) { // an agent may have cut only the path
+			if err := pt.awaitReadsEnd(ctx, owner, victim.Node, left-time.Since(evicted)); err != nil {
+				return r.proof, err
+			}
+		}
+		return r.proof, r.err
 	}
 	// Removing the key harms no later incarnation, and aborts commands that the array still holds. So it is never skipped.
 	proof, err := att.Fencer.Fence(ctx, victim)

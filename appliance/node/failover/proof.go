@@ -43,14 +43,15 @@ type proofSearch struct {
 type proofResult struct {
 	proof      fence.Proof
 	everywhere bool // the proof holds for all volumes
+	readsEnded bool // the victim serves no reads either, even if its lease lasts
 	err        error
 }
 
-// searchProof returns the first proof that the victim cannot write, and records it for other terms. It returns
+// searchProof returns the first proof that the victim cannot write, and records it for other terms. The error is
 // errNotNeeded if the victim has retired the incarnation, or if the incarnation was fenced before.
 func (pt *Participant) searchProof(
 	ctx context.Context, att *volumes.Attachment, owner elections.MountOwner, victim fence.Victim,
-) (fence.Proof, error) {
+) proofResult {
 	s := &proofSearch{
 		pt: pt, m: pt.mgr.deps.Membership.Current(), fencer: att.Fencer, owner: owner, victim: victim,
 		byGuard: make(chan proofResult, 1),
@@ -61,7 +62,7 @@ func (pt *Participant) searchProof(
 		r.proof.Took = time.Since(began)
 		s.m.Go(func() { s.record(context.WithoutCancel(ctx), r) }) // the takeover need not wait for it
 	}
-	return r.proof, r.err
+	return r
 }
 
 func (s *proofSearch) byAgent() bool { return s.fencer.Method() == string(fence.Agent) }
@@ -113,10 +114,11 @@ func (s *proofSearch) step(ctx context.Context, standing elections.Standing) (_ 
 	}
 	switch step {
 	case proofRetired:
-		return proofResult{err: fmt.Errorf("%w: the node has returned, and its old I/O has ended", errNotNeeded)}, true
+		err := fmt.Errorf("%w: the node has returned, and its old I/O has ended", errNotNeeded)
+		return proofResult{readsEnded: true, err: err}, true
 	case proofRecorded:
-		return proofResult{err: fmt.Errorf("%w: the node was already fenced, %s",
-			errNotNeeded, standing.Recorded)}, true
+		err := fmt.Errorf("%w: the node was already fenced, %s", errNotNeeded, standing.Recorded)
+		return proofResult{readsEnded: standing.Recorded == recordedProof(guardMethod), err: err}, true
 	case proofByMethod:
 		s.startMethod(ctx)
 	case proofBooting, proofAlive:
@@ -160,7 +162,7 @@ func (s *proofSearch) askGuard(ctx context.Context) {
 	}
 	s.refused.Store(true)
 	if words, err := membership.FenceByGuard(ctx, s.victim.Node); err == nil {
-		s.byGuard <- proofResult{proof: fence.Proof{Method: guardMethod, Detail: words}, everywhere: true}
+		s.byGuard <- proofResult{proof: fence.Proof{Method: guardMethod, Detail: words}, everywhere: true, readsEnded: true}
 	}
 }
 
@@ -178,9 +180,11 @@ func (s *proofSearch) announce(ctx context.Context, left time.Duration) {
 	}
 }
 
+func recordedProof(method fence.Method) string { return "by " + string(method) }
+
 func (s *proofSearch) record(ctx context.Context, r proofResult) {
 	f := elections.Fencing{
-		Node: s.owner.Node, Incarnation: s.owner.Incarnation, Proof: "by " + string(r.proof.Method),
+		Node: s.owner.Node, Incarnation: s.owner.Incarnation, Proof: recordedProof(r.proof.Method),
 		Urgent: r.proof.Method == fence.Agent,
 	}
 	if !r.everywhere {
@@ -192,8 +196,8 @@ func (s *proofSearch) record(ctx context.Context, r proofResult) {
 	}
 }
 
-// awaitReadsEnd waits until a victim whose reservation key is gone serves no more reads from stale layouts: until its
-// session has run out, or it has retired the incarnation.
+// awaitReadsEnd waits until a victim that cannot write serves no more reads from stale layouts or from its cache: until
+// its session has run out, its guard has answered, or it has retired the incarnation.
 func (pt *Participant) awaitReadsEnd(
 	ctx context.Context, owner elections.MountOwner, victim fence.Node, left time.Duration,
 ) error {

@@ -48,7 +48,11 @@ func (svc *Service) fenceNode(
 	}
 	o.Spent = failover.SpentTTL(remaining, time.Since(evicted))
 	proofs, notes := svc.collectProofs(ctx, e, view, o)
-	return proofs, append(unproven, notes...), nil
+	unproven = append(unproven, notes...)
+	if len(unproven) > 0 && remaining > 0 { // no term waits for a node that is then evicted by force, or for its cache
+		err = clock.Sleep(ctx, remaining-time.Since(evicted))
+	}
+	return proofs, unproven, err
 }
 
 // collectProofs asks the coordinators to fence a node. view is the state before the first request, or nil if some
