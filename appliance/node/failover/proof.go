@@ -162,7 +162,8 @@ func (s *proofSearch) askGuard(ctx context.Context) {
 	}
 	s.refused.Store(true)
 	if words, err := membership.FenceByGuard(ctx, s.victim.Node); err == nil {
-		s.byGuard <- proofResult{proof: fence.Proof{Method: guardMethod, Detail: words}, everywhere: true, readsEnded: true}
+		proof := fence.Proof{Method: guardMethod, Detail: words}
+		s.byGuard <- proofResult{proof: proof, everywhere: true, readsEnded: true}
 	}
 }
 

@@ -8,8 +8,8 @@ import (
 	"lunar/appliance/cluster/elections"
 )
 
-// A hit of the read cache needs no disk, so no fencing can stop it. Neither can ioDeadline's timer or the guard: after a
-// stop of the process, a lane may run before them. Each hit therefore compares the clock with the lease itself.
+// A hit of the read cache needs no disk, so no fencing can stop it. Neither can ioDeadline's timer or the guard: after
+// a stop of the process, a lane may run before them. Each hit therefore compares the clock with the lease itself.
 
 // MayServeCached reports whether this node may serve a read from its cache at this moment. It makes no system call.
 //

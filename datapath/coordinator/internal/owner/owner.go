@@ -31,8 +31,8 @@ const ownerAttribute = "trusted.lunar.owner"
 // tokenAdvice follows the token, since release 0.7 prints the attribute when it refuses the volume.
 const tokenAdvice = " (has copy-before-write snapshots: do not force it; upgrade, and run lunarctl snapshot convert)"
 
-// delegationMark is part of the epoch, because release 0.8 must refuse the volume, and would ignore a further word. That
-// release prints the attribute then.
+// delegationMark is part of the epoch, because release 0.8 must refuse the volume, and would ignore a further word.
+// That release prints the attribute then.
 const delegationMark = "+read-cache-needs-0.9"
 
 // noCluster stands for the cluster of a volume that has a token or the delegationMark, but no owner.
