@@ -28,7 +28,21 @@ var senderMutants = []mutants.Mutant{
 	mutants.New("the next term ends that wait", "term.go", "t.previous != nil", "!BROKEN && $0"),
 }
 
+var delegationMutants = []mutants.Mutant{
+	mutants.New("a recall", "attachment.go", "im.loseDelegationsLocked(r.Range)", "if !BROKEN { $0 }"),
+	mutants.New("a new attachment", "attachment.go", loseAll, "if !BROKEN { $0 }"),
+	mutants.New("a new coordinator", "follow.go", "im.loseAllDelegations()", "if !BROKEN { $0 }"),
+	mutants.New("a pause", "follow.go", loseAll, "if !BROKEN { $0 }"),
+	mutants.New("Close", "image.go", loseAll, "if !BROKEN { $0 }"),
+	mutants.New("the loss of the file", "window_table.go", loseAll, "if !BROKEN { $0 }"),
+	mutants.New("the limit", "delegations.go", "delegationMemory.Load() >=", "!BROKEN && $0"),
+	mutants.New("the entries end too", "delegations.go", "scope.Close()", "if !BROKEN { $0 }"),
+}
+
+const loseAll = "im.loseDelegationsLocked(protocol.Everywhere)"
+
 func TestMutantsFit(t *testing.T) {
+	mutants.Apply(t, delegationMutants)
 	mutants.Apply(t, slowingMutants)
 	mutants.Apply(t, senderMutants)
 }
@@ -38,6 +52,13 @@ func TestMutantsOfSender(t *testing.T) {
 		t.Skip("it builds a program: make suite NAME=model")
 	}
 	mutants.Hunt(t, senderMutants, `--- FAIL: .*`, "LUNAR_BARS=", "-test.run=^TestSen(t|der)", "-test.failfast")
+}
+
+func TestMutantsOfDelegations(t *testing.T) {
+	if os.Getenv("LUNAR_LONG") == "" {
+		t.Skip("it builds a program: make suite NAME=model")
+	}
+	mutants.Hunt(t, delegationMutants, `--- FAIL: .*`, "LUNAR_BARS=", "-test.run=^TestDelegations", "-test.failfast")
 }
 
 func TestMutants(t *testing.T) {

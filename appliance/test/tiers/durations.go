@@ -22,7 +22,7 @@ var longMinutes = map[string]int{
 	"mirror-trixie-conversion": 14,
 	"mirror-seeds":             4, "mirror-mutants": 6, "mirror-faults": 20, "mirror-daytwo": 40, "mirror-services": 10,
 	"mirror-image": 25, "mirror-model": 7, "mirror-torture": 7, "mirror-faults-trixie": 20, "mirror-soak-trixie": 14,
-	"model-sectors": 20, "model-mutants": 4, "model-mux-mutants": 3, "model-moves": 15,
+	"model-sectors": 20, "model-mutants": 4, "model-mux-mutants": 3, "model-cache-mutants": 6, "model-moves": 15,
 	"move": 20, "move-seeds": 4, "move-mutants": 3,
 	"namespace": 25, "namespace-speed": 3, "networks": 20, "node-network": 6, "node-network-seeds": 2,
 	"outages": 75, "own-kernels": 20, "pauses": 20, "proxmox": 15, "readme": 5,

@@ -163,6 +163,9 @@ var longParts = inSuites([]Part{
 		About: "datapath/coordinator/internal/chain"},
 	{Name: "model-mux-mutants", Suite: "model", Tests: "datapath/wire/mux:Mutants datapath/volume:MutantsOfSender", Env: long,
 		PerPackage: true},
+	{Name: "model-cache-mutants", Suite: "model", Env: long, PerPackage: true,
+		Tests: "e2e/datapath:MutantsOfReadCache datapath/volume:MutantsOfDelegations " +
+			"datapath/coordinator:MutantsOfDelegations"},
 	{Name: "model-moves", Suite: "model", Tests: "e2e/model:ImageMoves", Env: "LUNAR_MINUTES=10", OnDisk: true,
 		Timeout: soakTimeout, About: aboutMoves},
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lunar/datapath/filesystem"
+	"lunar/datapath/layout"
 	"lunar/datapath/volume"
 	"lunar/internal/seeds"
 )
@@ -27,7 +28,8 @@ const (
 func TestAgainstModel(t *testing.T) {
 	forEachFileSystem(t, func(t *testing.T, fs filesystem.Type) {
 		loop := scratchDevice(t, fs, 500*mib)
-		n := start(t, loop.Path, 1)
+		n := start(t, loop.Path, 1, withReadCache(t))
+		n.vol.SetCachedBlocks(volume.CacheAll)
 		im := n.create("a", slotSize*slotCount)
 		m := make([]byte, slotSize*slotCount)
 		seed := seeds.One(t)
@@ -48,6 +50,9 @@ func TestAgainstModel(t *testing.T) {
 		disturber.Wait()
 		if !bytes.Equal(read(t, im, 0, len(m)), m) {
 			t.Errorf("seed %d: the image differs from the model", seed)
+		}
+		if !n.remote && n.cacheHits() == 0 { // a remote node needs a delegation, which the clones keep recalling
+			t.Errorf("seed %d: the read cache was never hit", seed)
 		}
 		if err := im.Close(ctx); err != nil {
 			t.Error(err)
@@ -94,6 +99,9 @@ func (r *modelRun) run() error {
 		if err := r.step(off, n); err != nil {
 			return fmt.Errorf("step %d, %d bytes at %d: %w", step, n, off, err)
 		}
+		if err := r.checkCached(off, n); err != nil {
+			return fmt.Errorf("after step %d, %d bytes at %d: %w", step, n, off, err)
+		}
 	}
 	return nil
 }
@@ -132,6 +140,22 @@ func (r *modelRun) check(off, n int64) error {
 	}
 	if !bytes.Equal(p, r.m[off:off+n]) {
 		return fmt.Errorf("ReadAfterWrite: wrong content")
+	}
+	return nil
+}
+
+// checkCached reads the whole blocks around a range until they may be cached. The neighbours' next changes must then
+// remove them.
+func (r *modelRun) checkCached(off, n int64) error {
+	blocks := layout.Range{Off: off, Len: n}.Align(cacheBlock).Intersect(layout.Range{Len: int64(len(r.m))})
+	for range 3 {
+		got, result := r.n.startCachedRead(r.im, blocks.Off, int(blocks.Len), true)
+		if err := <-result; err != nil {
+			return err
+		}
+		if !bytes.Equal(got[off-blocks.Off:][:n], r.m[off:off+n]) {
+			return fmt.Errorf("HitIsCurrent: wrong content")
+		}
 	}
 	return nil
 }
