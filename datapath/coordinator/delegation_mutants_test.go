@@ -11,7 +11,7 @@ import (
 var delegationMutants = []mutants.Mutant{
 	mutants.New("overwrites", "write.go", "!im.table.Delegated(r)", "(BROKEN || $0)"),
 	mutants.New("remote grants", "demand.go", "extents = rg.im.table.RestrictDelegated(extents)", "if !BROKEN { $0 }"),
-	mutants.New("unshared blocks are recalled", "delegation.go", "d.im.table.Delegated(window)", "!BROKEN && $0"),
+	mutants.New("unshared blocks are recalled", "delegation.go", "if !due {", "if BROKEN || !due {"),
 	mutants.New("kept ranges", "delegation.go", "!d.im.table.KeepsAny(region)", "(BROKEN || $0)"),
 }
 

@@ -98,10 +98,10 @@ func TestDelegationOutlastsTheSharing(t *testing.T) {
 	if clone.write(t, pattern(4096, 3), 0); clone.recalled() == 0 {
 		t.Error("a delegated block was overwritten without a recall")
 	}
-	if err := v.GrantByExtents(clone.call); err != nil {
-		t.Fatal(err)
-	}
-	if !isWritable(local.layout()) || !isWritable(clone.granted(t, mib)) {
-		t.Error("the unshared blocks have not become writable")
-	}
+	eventually.True(t, "writable blocks", func() bool { // the search gives up a recall that takes long
+		if err := v.GrantByExtents(clone.call); err != nil {
+			t.Fatal(err)
+		}
+		return isWritable(local.layout()) && isWritable(clone.granted(t, mib))
+	})
 }
