@@ -580,6 +580,8 @@ func (n *ClusterNode) StateOf(ctx context.Context, volumeName string) (api.State
 // IOCounters are the numbers of a node's I/Os to the volume since its daemon started.
 type IOCounters struct {
 	DirectReads, DirectWrites, RedirectedReads, RedirectedWrites uint64
+
+	CachedReads uint64 // the part of DirectReads that the read cache has served
 }
 
 // IOCounters returns the node's own counters.
@@ -590,7 +592,9 @@ func (n *ClusterNode) IOCounters(ctx context.Context) (IOCounters, error) {
 	}
 	for i := range v.Nodes {
 		if c := &v.Nodes[i]; c.Node == n.Name {
-			return IOCounters{c.DirectRead.IOs, c.DirectWrite.IOs, c.RedirectedRead.IOs, c.RedirectedWrite.IOs}, nil
+			return IOCounters{
+				c.DirectRead.IOs, c.DirectWrite.IOs, c.RedirectedRead.IOs, c.RedirectedWrite.IOs, c.CachedRead.IOs,
+			}, nil
 		}
 	}
 	return IOCounters{}, fmt.Errorf("node %s does not list itself", n.Name)

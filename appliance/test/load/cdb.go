@@ -33,6 +33,13 @@ func Read(offset, length int64) []byte {
 	return cdb16(opRead16, 0, uint64(offset/Sector), uint32(length/Sector))
 }
 
+// ReadFUA is Read with force unit access, which bypasses the node's read cache.
+func ReadFUA(offset, length int64) []byte {
+	c := Read(offset, length)
+	c[1] = 8
+	return c
+}
+
 // Write returns a WRITE (16) CDB; fua sets force unit access.
 func Write(offset, length int64, fua bool) []byte {
 	c := cdb16(opWrite16, 0, uint64(offset/Sector), uint32(length/Sector))

@@ -81,7 +81,11 @@ func (w *BlockWriter) write(ctx context.Context, block int) error {
 }
 
 func (w *BlockWriter) check(ctx context.Context, d *Disk, block int) error {
-	data, err := d.Do(ctx, w.kind, Read(w.offset(block), Block), nil, Block)
+	return w.checkBy(ctx, d, Read(w.offset(block), Block), block)
+}
+
+func (w *BlockWriter) checkBy(ctx context.Context, d *Disk, cdb []byte, block int) error {
+	data, err := d.Do(ctx, w.kind, cdb, nil, Block)
 	if err != nil {
 		return err
 	}
@@ -97,13 +101,13 @@ func (w *BlockWriter) compare(path string, block int, data []byte) error {
 	return nil
 }
 
-// Verify reads every block through a disk.
+// Verify reads every block through a disk. It bypasses the node's read cache, whose copy could hide a lost write.
 func (w *BlockWriter) Verify(ctx context.Context, d *Disk) error {
 	for block, version := range w.versions {
 		if version == 0 {
 			continue
 		}
-		if err := w.check(ctx, d, block); err != nil {
+		if err := w.checkBy(ctx, d, ReadFUA(w.offset(block), Block), block); err != nil {
 			return fmt.Errorf("writer %d: %w", w.ID, err)
 		}
 	}
