@@ -54,7 +54,7 @@ func (b *badImage) breakSector() error {
 		return err
 	}
 	return b.insist("read the bad sector", func() error {
-		switch err := b.read(b.node(), b.image, b.bad); {
+		switch err := b.readDisk(b.node(), b.image, b.bad); {
 		case err == nil:
 			return errors.New("the read has succeeded")
 		case !errors.Is(err, errMediumError):
@@ -69,7 +69,7 @@ func (b *badImage) readAround(im *image) error {
 	for _, n := range b.nodes {
 		for _, s := range []sectorRange{{0, b.bad.first}, b.bad, {b.bad.end(), protectedSize - b.bad.end()}} {
 			err := b.insist(fmt.Sprint("read ", s, " of ", im.name), func() error {
-				if err := b.read(n, im, s); s != b.bad || !errors.Is(err, errMediumError) {
+				if err := b.readDisk(n, im, s); s != b.bad || !errors.Is(err, errMediumError) {
 					return err
 				}
 				return nil

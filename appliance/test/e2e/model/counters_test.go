@@ -19,7 +19,7 @@ func (c *writeCounts) String() string {
 func (c *writeCounts) directPercent() uint64 { return 100 * c.direct / max(1, c.direct+c.redirected) }
 
 // countWrites adds what the nodes have written since the last call, except for those that
-// coordinated then or do now.
+// coordinated then or do now. It also adds the hits of all nodes' read caches.
 func (r *modelRun) countWrites() error {
 	coordinator, err := r.coordinator()
 	if err != nil {
@@ -42,6 +42,7 @@ func (r *modelRun) countWrites() error {
 			r.writes.direct += now.DirectWrites - was.DirectWrites
 			r.writes.redirected += now.RedirectedWrites - was.RedirectedWrites
 		}
+		r.cacheHits += now.CachedReads - min(was.CachedReads, now.CachedReads)
 		n.counted, n.coordinated = now, n == coordinator
 	}
 	return nil

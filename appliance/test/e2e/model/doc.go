@@ -17,13 +17,15 @@
 //   - A LUN reset through any node ends the changes that all nodes have received.
 //   - A read may see a change that runs beside it. Two changes of one sector never run at once, so a
 //     write that the cluster repeats (design.md, "Retries") cannot be told from one that ran once.
+//   - A hit in a node's read cache obeys the same rules. Checks of what is on the disk also read with FUA.
 //   - A snapshot, clone or restore point shows all its images at one instant, and never changes.
 //   - A pinned restore point outlasts its retention, and a host reads the same content when the point is mapped.
 //   - Snapshots of both formats obey the same rules, also through a conversion. No snapshot is ever damaged.
 //
 // In every run, the allocation maps must match too, as must the final files when they are read without Lunar. No daemon
 // may crash, no healthy node may be fenced, and every kind of operation must succeed at least once. More than half of
-// the non-coordinators' writes must be direct.
+// the non-coordinators' writes must be direct. Each node with direct access must have hits in its read cache before the
+// workers start, and in TestModel also beside them.
 //
 // LUNAR_SEED chooses the operations and faults, but not their timing, so reproducing a failure may take several runs.
 // LUNAR_MINUTES sets the duration, and LUNAR_FAULTS the faults to choose from, as in "kill,power". With LUNAR_MINUTES,

@@ -47,6 +47,7 @@ func (r *modelRun) testModel(duration time.Duration) {
 		r.fail(err)
 	}
 	t.Logf("faults: %v\ndisk errors that hit: %v\n%v\n%v\n%v", r.injected, r.diskErrors, r.tally, &r.writes, &r.formats)
+	t.Logf("%d hits in the read caches", r.cacheHits)
 	if r.cluster != nil {
 		t.Log(r.cluster.CacheLosses())
 	}
@@ -126,6 +127,7 @@ type modelRun struct {
 	injected   map[string]int
 	diskErrors map[diskErrorKind]int // that have hit a request
 	writes     writeCounts
+	cacheHits  uint64
 }
 
 // layoutMemory is so low that coordinators keep forgetting parts of their layouts.

@@ -112,7 +112,7 @@ func (m *movingRun) setUp() error {
 			m.counter.image, err = w.createImage(imageOrigin{name: "counter.img"}, chainSize, chainSize)
 			return err
 		},
-		m.mapSteadily, m.awaitWhole, m.awaitLUNs,
+		m.mapSteadily, m.awaitWhole, m.awaitLUNs, w.proveCacheHits,
 		func() error { return m.counter.reserve(m.modelRun) })
 	if err != nil {
 		return err

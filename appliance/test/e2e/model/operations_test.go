@@ -40,6 +40,7 @@ var operations = []operation{
 	{"chain", chainer, 1, (*worker).extendChain},
 
 	{"READ", guest, 24, (*worker).readSome},
+	{"reread", guest, 8, (*worker).reread},
 	{"GET LBA STATUS", guest, 12, (*worker).askForHoles},
 	{"SYNCHRONIZE CACHE", guest, 4, (*worker).flush},
 	{"write cache off", guest, 1, switchWriteCache(false)},
@@ -67,6 +68,7 @@ var operations = []operation{
 	{"revert", operator, 1, (*worker).revert},
 	{"clone image", operator, 1, (*worker).cloneImage},
 	{"clone snapshot", operator, 1, (*worker).cloneSnapshot},
+	{"change a cached clone", operator, 2, (*worker).changeCachedClone},
 	{"grow", operator, 1, (*worker).grow},
 	{"shrink", operator, 1, (*worker).shrink},
 	{"map again", operator, 1, (*worker).mapAgain},

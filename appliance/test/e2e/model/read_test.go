@@ -4,16 +4,32 @@ import (
 	"fmt"
 )
 
-// read compares a part of a LUN with its model.
+// read compares a part of a LUN with its model. The node's read cache may serve it.
 func (w *worker) read(n *node, im *image, s sectorRange) error {
+	return w.readBy(readCommand(s), "READ", n, im, s)
+}
+
+func (w *worker) readDisk(n *node, im *image, s sectorRange) error {
+	return w.readBy(diskReadCommand(s), "READ with FUA", n, im, s)
+}
+
+// readCacheAndDisk is for checks that a correct copy in the cache must not satisfy.
+func (w *worker) readCacheAndDisk(n *node, im *image, s sectorRange) error {
+	if err := w.read(n, im, s); err != nil {
+		return err
+	}
+	return w.readDisk(n, im, s)
+}
+
+func (w *worker) readBy(c command, what string, n *node, im *image, s sectorRange) error {
 	v := im.watch(s)
-	data, err := w.send(n, im.lun, readCommand(s))
+	data, err := w.send(n, im.lun, c)
 	v.close()
 	if err != nil {
 		return err
 	}
 	if err := v.checkRead(data); err != nil {
-		return fmt.Errorf("READ through %s: %w", n.Name, err)
+		return fmt.Errorf("%s through %s: %w", what, n.Name, err)
 	}
 	return nil
 }
@@ -24,7 +40,7 @@ func (w *worker) readEverywhere(im *image, s sectorRange) error {
 
 func (w *worker) readThrough(nodes []*node, im *image, s sectorRange) error {
 	for _, n := range nodes {
-		if err := w.read(n, im, s); err != nil {
+		if err := w.readCacheAndDisk(n, im, s); err != nil {
 			return err
 		}
 	}
@@ -82,7 +98,7 @@ func (w *worker) download(lun uint16) (data []byte, err error) {
 func (w *worker) verify(im *image, through func() *node) error {
 	return w.insist("verify "+im.name, func() error {
 		n := through()
-		if err := w.read(n, im, im.all()); err != nil {
+		if err := w.readCacheAndDisk(n, im, im.all()); err != nil {
 			return err
 		}
 		return w.checkHoles(n, im, 0)

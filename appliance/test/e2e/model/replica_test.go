@@ -33,7 +33,7 @@ const (
 // nodes have no /ClusterStorage. Resets do not concern the other site.
 var notReplicated = []string{
 	"write bytes to the file", "copy between files", "write beside shared blocks", "read across a snapshot",
-	"clone image", "clone snapshot", "pin and map a backup",
+	"clone image", "clone snapshot", "change a cached clone", "pin and map a backup",
 	"backup of clones", "backup", "restore", "restore in place", "delete backups", "fill the volume", resetName,
 }
 
@@ -125,6 +125,7 @@ func (s *twoSites) setUp() error {
 		func() error { return near.startCluster(config, populate) },
 		func() error { return far.startCluster(config) },
 		s.layLink, s.createImages, near.awaitWhole, far.awaitWhole, near.useCopyBeforeWrite, far.useCopyBeforeWrite,
+		near.proveCacheHits,
 		func() error {
 			rules := api.SiteRules{Allow: []string{lab.ClusterVolume}}
 			return lab.Pair(near.ctx, near.cluster, near.site, far.cluster, far.site, rules)

@@ -31,7 +31,7 @@ func (w *worker) resetAndOverwrite() error {
 			return err
 		}
 		w.sleep(lateness)
-		return w.read(other, im, s)
+		return w.readCacheAndDisk(other, im, s)
 	})
 }
 

@@ -13,6 +13,11 @@ func readCommand(s sectorRange) command {
 	return command{cdb: load.Read(s.offset(), s.bytes()), in: int(s.bytes())}
 }
 
+// diskReadCommand returns a READ that bypasses the node's read cache.
+func diskReadCommand(s sectorRange) command {
+	return command{cdb: load.ReadFUA(s.offset(), s.bytes()), in: int(s.bytes())}
+}
+
 func writeCommand(s sectorRange, data []byte, fua bool) command {
 	return command{cdb: load.Write(s.offset(), s.bytes(), fua), out: data, fua: fua}
 }

@@ -27,8 +27,9 @@ const (
 )
 
 const (
-	thinImage   = "thin.img"
-	hintedImage = "qemu-img.img"
+	thinImage    = "thin.img"
+	hintedImage  = "qemu-img.img"
+	reflinkImage = "reflink.img"
 )
 
 // imageOrigin is a way in which an image begins.
@@ -47,7 +48,7 @@ var origins = []imageOrigin{
 	{name: "thick.img", thick: true},
 	{name: hintedImage, script: `qemu-img create -q -f raw -o extent_size_hint=1M $0 $1`},
 	{name: "fallocate.img", script: `fallocate -l $1 $0`},
-	{name: "reflink.img", script: `cp --reflink=always "$(dirname $0)/` + template + `" $0`, data: true},
+	{name: reflinkImage, script: `cp --reflink=always "$(dirname $0)/` + template + `" $0`, data: true},
 }
 
 func templateData() []byte { return stamps(template, sectorRange{0, initialSize}, 0) }
@@ -64,7 +65,7 @@ func (w *worker) setUp() error {
 	if err := w.startCluster(config, populate, addBallast); err != nil {
 		return err
 	}
-	return inTurn(w.createImages, w.awaitWhole, w.useCopyBeforeWrite, w.verifyThroughAllNodes)
+	return inTurn(w.createImages, w.awaitWhole, w.useCopyBeforeWrite, w.verifyThroughAllNodes, w.proveCacheHits)
 }
 
 // volumeFiller makes files in the folder of a volume that Lunar does not have yet.

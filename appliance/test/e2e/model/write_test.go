@@ -27,7 +27,7 @@ func (w *worker) followUp(n *node, im *image, s sectorRange, result error) error
 		return result
 	}
 	other := w.otherThan(n)
-	err := w.read(other, im, s)
+	err := w.readCacheAndDisk(other, im, s)
 	if err == nil && result != nil {
 		err = w.write(other, im, s)
 	}
@@ -167,7 +167,7 @@ func (w *worker) miscompare() error {
 		case err == nil:
 			return fmt.Errorf("sector %d of %s matches, through %s, what it never held", s.first, im.name, n.Name)
 		case errors.Is(err, errMiscompare):
-			return w.read(n, im, s)
+			return w.readDisk(n, im, s)
 		}
 		return err
 	})
@@ -214,7 +214,7 @@ func (w *worker) abortAndOverwrite() error {
 			return err
 		}
 		w.sleep(lateness)
-		return w.read(n, im, s)
+		return w.readCacheAndDisk(n, im, s)
 	})
 }
 
