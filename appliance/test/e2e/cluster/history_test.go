@@ -16,6 +16,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
+	"lunar/appliance/api"
 	"lunar/appliance/test/lab"
 	"lunar/appliance/test/lab/labtest"
 	"lunar/appliance/test/load"
@@ -120,6 +121,7 @@ type historyClient struct {
 	id      int
 	session *load.Session
 	at      int
+	verbs   []accessKind
 	values  *atomic.Uint64
 	began   time.Time
 	random  *rand.Rand
@@ -137,7 +139,8 @@ func (h *historyClient) run(stop <-chan struct{}) error {
 		if !h.connected() {
 			continue
 		}
-		a := registerAccess{register: h.random.IntN(registers), verb: accessKind(h.random.IntN(3)), value: h.values.Add(1)}
+		verb := h.verbs[h.random.IntN(len(h.verbs))]
+		a := registerAccess{register: h.random.IntN(registers), verb: verb, value: h.values.Add(1)}
 		a.expected = last[a.register]
 		call := time.Since(h.began)
 		o, err := h.do(a)
@@ -182,7 +185,7 @@ func (h *historyClient) connected() bool {
 // do sends a command, retrying after temporary refusals and unit attentions.
 func (h *historyClient) do(a registerAccess) (o accessResult, err error) {
 	at := registersAt + int64(a.register)*load.Block
-	cdb, out, want := load.Read(at, load.Sector), []byte(nil), load.Sector
+	cdb, out, want := load.Read(at, load.Block), []byte(nil), load.Block // the read cache keeps only whole blocks
 	switch a.verb {
 	case writing:
 		cdb, out, want = load.Write(at, load.Sector, false), sector(a.value), 0
@@ -224,17 +227,73 @@ func sector(value uint64) []byte {
 // apart from resent writes, while the volume moves and its coordinator is killed.
 func TestHistory(t *testing.T) {
 	b := newTestCluster(t, 3)
+	b.cacheSharedRegisters()
+	verbs := []accessKind{reading, writing, swapping}
+	b.checkHistory(t, verbs, func(began time.Time) []killInterval { return b.moveAndKill(t, began) })
+	b.ejectAndCheck()
+}
+
+// TestHistoryOnOneNode has reads that the read cache serves between the writes, since a single node caches all blocks.
+func TestHistoryOnOneNode(t *testing.T) {
+	const leastHits = 200
+	b := newTestCluster(t, 1)
+	var waitErr error
+	verbs := []accessKind{reading, reading, reading, writing} // a block in use by COMPARE AND WRITE is not cached
+	b.checkHistory(t, verbs, func(time.Time) []killInterval {
+		waitErr = lab.Poll(time.Minute, func() error {
+			if hits := b.counters(b.Nodes[0]).CachedReads; hits < leastHits {
+				return fmt.Errorf("the read cache has had %d hits, not %d", hits, leastHits)
+			}
+			return nil
+		})
+		return nil
+	})
+	labtest.Check(t, waitErr)
+}
+
+// cacheSharedRegisters shares the blocks of two registers with a clone, and waits until the coordinator's read
+// cache serves them. Their values stay 0.
+func (b *testCluster) cacheSharedRegisters() {
+	const length = 2 * load.Block
+	n, err := b.Coordinator(b.ctx)
+	labtest.Check(b.t, err)
+	disk := load.NewDisk(load.NewLatencyLog(), lab.ClusterTarget, "iqn.2026-01.lunar.test:reader",
+		load.Path{Name: n.Name, Portal: n.Portal()})
+	defer disk.Close()
+	data := make([]byte, length)
+	for at := load.Sector; at < length; at += load.Block {
+		data[at] = 1
+	}
+	_, err = disk.Do(b.ctx, load.Direct, load.Write(registersAt, length, false), data, 0)
+	labtest.Check(b.t, err)
+	_, err = n.API.CreateImage(b.ctx, api.CreateImage{Image: lab.ClusterVolume + "/clone.img", From: lab.ClusterImage})
+	labtest.Check(b.t, err)
+	time.Sleep(time.Second) // a request just after a first write would be refused, and not be repeated for 10 s
+	labtest.Check(b.t, lab.Poll(time.Minute, func() error {
+		_, err := disk.Do(b.ctx, load.Direct, load.Read(registersAt, length), nil, length)
+		if err == nil && b.counters(n).CachedReads == 0 {
+			return errors.New("the read cache has had no hit")
+		}
+		return err
+	}))
+}
+
+// checkHistory runs the clients until meanwhile returns, and judges their history.
+func (b *testCluster) checkHistory(t *testing.T, verbs []accessKind, meanwhile func(began time.Time) []killInterval) {
+	t.Helper()
 	var values atomic.Uint64
 	began, stop := time.Now(), make(chan struct{})
 	all := make([]*historyClient, clients)
 	failed := make([]error, clients)
 	var running sync.WaitGroup
 	for i := range all {
-		h := &historyClient{b: b, id: i, at: i, values: &values, began: began, random: rand.New(rand.NewPCG(uint64(i), 4))}
+		h := &historyClient{
+			b: b, id: i, at: i, verbs: verbs, values: &values, began: began, random: rand.New(rand.NewPCG(uint64(i), 4)),
+		}
 		all[i] = h
 		running.Go(func() { failed[i] = h.run(stop) })
 	}
-	kills := b.moveAndKill(t, began)
+	kills := meanwhile(began)
 	close(stop)
 	running.Wait()
 	labtest.Check(t, errors.Join(failed...))
@@ -253,7 +312,6 @@ func TestHistory(t *testing.T) {
 		logViolations(t, judged)
 	}
 	t.Logf("%d operations on %d registers, %d of unknown outcome", len(history), registers, unknown)
-	b.ejectAndCheck()
 }
 
 // logViolations prints the history of each register that is not linearizable, up to the violation.
