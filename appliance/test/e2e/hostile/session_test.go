@@ -100,7 +100,8 @@ func (s *session) receive() error {
 	return err
 }
 
-// read reads 4 KiB; good is false on a status other than GOOD.
+// read reads 4 KiB; good is false on a status other than GOOD. It sets FUA, because a read cache that fills would
+// change the daemon's speed and memory from round to round.
 func (s *session) read(lba uint32) (good bool, err error) {
 	h := pdu.SCSICommand{Header: &s.head}
 	h.Reset(pdu.OpSCSICommand, pdu.FlagFinal|pdu.FlagRead|1)
@@ -109,7 +110,7 @@ func (s *session) read(lba uint32) (good bool, err error) {
 	h.SetExpStatSN(s.seen + 1)
 	h.SetEDTL(blocks * 512)
 	cdb := h.CDB()
-	cdb[0], cdb[8] = 0x28, blocks // READ(10)
+	cdb[0], cdb[1], cdb[8] = 0x28, 0x08, blocks // READ(10) with FUA
 	binary.BigEndian.PutUint32(cdb[2:], lba)
 	s.sn++
 	if _, err := s.conn.Write(s.head[:]); err != nil {

@@ -26,6 +26,7 @@ func (s *testCluster) missWrite(n *lab.ClusterNode) {
 	}
 	s.bulk(n, "write", 1, mib)
 	s.Await("a read beside md", func() error {
+		s.bulk(n, "write", 1, length) // removes the range from the read cache, whose hits do not reach md either
 		before := arrayReads()
 		_, err := lab.QemuIO(s.Ctx, n.URL(lab.ClusterTarget), command("read", 1))
 		s.Check(err)

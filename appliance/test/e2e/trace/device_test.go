@@ -2,6 +2,7 @@ package trace
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -94,18 +95,28 @@ func TestDeviceDelay(t *testing.T) {
 	t.Cleanup(func() { labtest.Check(t, n.Stop()) }) // before its disk goes
 	e, err := n.ServeImage(ctx, device, "64MiB", target)
 	labtest.Check(t, err)
-	repeat(ctx, t, e, 1, "write -P 7 0 1M")
+	repeat(ctx, t, e, 1, "write -P 7 0 4M")
 	client := api.NewClient(n.Socket)
 	t.Cleanup(client.Close)
 
 	const reads = 40
 	disk.delay.Store(int64(delay))
+	blocksRead := 0
+	readNewBlocks := func() { // the read cache would serve a block that is read again
+		var commands []string
+		for range reads {
+			commands = append(commands, fmt.Sprintf("read -P 7 %dk 4k", 4*blocksRead))
+			blocksRead++
+		}
+		if _, err := lab.QemuIO(ctx, e.URLs[0], commands...); err != nil {
+			t.Error(err)
+		}
+	}
 	measureUntilExpected(t, expectedTrace{
 		slow: []string{"device", "block read", "io_uring read"}, command: "READ", longestStage: "device",
 		fast: []string{"decode", "data", "layout", "queue", "redirect", "execute", "answer", "network"},
 	}, func() *traceTotals {
-		return collectTrace(ctx, t, client, api.TraceQuery{Volume: "Volume1", Slowest: 5},
-			func() { repeat(ctx, t, e, reads, "read -P 7 64k 4k") },
+		return collectTrace(ctx, t, client, api.TraceQuery{Volume: "Volume1", Slowest: 5}, readNewBlocks,
 			func(s *traceTotals) bool { return s.count("device") >= reads && s.count("network") > 0 })
 	})
 }

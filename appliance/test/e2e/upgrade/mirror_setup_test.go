@@ -127,7 +127,7 @@ func (m *oldMirror) expectWrites(n *lab.ClusterNode, blocks int64) {
 	defer d.Close()
 	const step = 64
 	for at := int64(0); at < blocks; at += step {
-		got, err := d.Do(m.ctx, load.Direct, load.Read(at*load.Block, step*load.Block), nil, step*load.Block)
+		got, err := d.Do(m.ctx, load.Direct, load.ReadFUA(at*load.Block, step*load.Block), nil, step*load.Block)
 		m.check(err)
 		for i := at; i < min(at+step, blocks); i++ {
 			if !bytes.Equal(got[(i-at)*load.Block:][:load.Block], numberedBlock(i)) {
