@@ -422,14 +422,19 @@ func (c *Cluster) FormatVolume(ctx context.Context) error {
 
 // Export makes an image and a target with it as LUN 0, and waits until every node has it.
 func (c *Cluster) Export(ctx context.Context, image, target string, size int64) error {
+	return c.CreateAndExport(ctx, api.CreateImage{Image: image, Size: size}, target)
+}
+
+// CreateAndExport is Export for any kind of new image, such as a clone.
+func (c *Cluster) CreateAndExport(ctx context.Context, create api.CreateImage, target string) error {
 	first := c.Nodes[0]
-	if _, err := first.API.CreateImage(ctx, api.CreateImage{Image: image, Size: size}); err != nil {
+	if _, err := first.API.CreateImage(ctx, create); err != nil {
 		return err
 	}
 	if _, err := CreateOpenTarget(ctx, first.API, target); err != nil {
 		return err
 	}
-	if err := MapAsLUN0(ctx, first.API, target, image); err != nil {
+	if err := MapAsLUN0(ctx, first.API, target, create.Image); err != nil {
 		return err
 	}
 	for _, n := range c.Nodes {

@@ -27,6 +27,14 @@ func CountRequests(work func() error, devices ...string) (DiskCounts, error) {
 	return c, err
 }
 
+// BytesRead returns the bytes that the nodes of a cluster with OwnKernels have read from the LUN.
+func (c *Cluster) BytesRead() (total int64) {
+	for _, n := range c.Nodes {
+		total += n.disk.BytesRead()
+	}
+	return total
+}
+
 // add adds a multiple of the devices' totals. The kernel's Documentation/block/stat.rst describes the fields.
 func (c *DiskCounts) add(factor int64, devices []string) error {
 	const sector, flushField = 512, 15

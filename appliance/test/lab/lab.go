@@ -27,6 +27,8 @@ type Lab struct {
 	DefragmentDelay time.Duration
 	// DaemonEnv is added to the environment of the nodes that start later.
 	DaemonEnv []string
+	// NoReadCache turns the read cache off on the nodes that are created later, so that their reads reach the disk.
+	NoReadCache bool
 	// PinKernels sets kernel.Config.Pinned for later boots. It serves tests that start many programs there.
 	PinKernels bool
 	// ClockAhead sets kernel.Config.ClockAhead for later boots.

@@ -62,7 +62,13 @@ func (l *Lab) Lunard(ctx context.Context, c Config) (*Lunard, error) {
 			return nil, err
 		}
 	}
-	if err := os.WriteFile(n.ConfigPath, []byte(n.config()+c.Extra), 0o600); err != nil {
+	config := n.config() + c.Extra
+	if l.NoReadCache {
+		if config, err = WithoutReadCache(ctx, n.Bin, config); err != nil {
+			return nil, err
+		}
+	}
+	if err := os.WriteFile(n.ConfigPath, []byte(config), 0o600); err != nil {
 		return nil, fmt.Errorf("lunard: %w", err)
 	}
 	err = n.Start(ctx)

@@ -96,6 +96,7 @@ func run(ctx context.Context, o options) (err error) {
 		if failures[i] = openErr; openErr != nil {
 			continue
 		}
+		l.NoReadCache = true
 		defer func() { err = errors.Join(err, l.Close()) }() //nolint:gocritic // both labs last for the whole run
 		starting.Go(func() { clusters[i], failures[i] = startCluster(ctx, l, o) })
 	}

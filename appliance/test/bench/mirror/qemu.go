@@ -120,7 +120,11 @@ func (s *server) boot(
 		name: name, disk: "/dev/loop0", api: api.NewClient(socket),
 		portal: address + ":3260", counter: address + ":7003",
 	}
-	if err := os.WriteFile(config, fmt.Appendf(nil, serverConfig+clusterSection, name, address), 0o600); err != nil {
+	text, err := lab.WithoutReadCache(ctx, l.Bin, fmt.Sprintf(serverConfig+clusterSection, name, address))
+	if err != nil {
+		return nil, err
+	}
+	if err := os.WriteFile(config, []byte(text), 0o600); err != nil {
 		return nil, err
 	}
 	relay, err := l.Start("socat", "UNIX-LISTEN:"+socket+",fork", "TCP:"+address+":7002")

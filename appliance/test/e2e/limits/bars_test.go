@@ -133,7 +133,7 @@ func (b *testCluster) p99(s *load.Session) time.Duration {
 func TestNeighbour(t *testing.T) {
 	const target, rounds = lab.ClusterTarget + "-neighbour", 5
 	skipUnlessLong(t)
-	b := newTestCluster(t, lab.ClusterConfig{Nodes: 1})
+	b := newTestCluster(t, lab.ClusterConfig{Nodes: 1, Extra: "read_cache_mib = -1\n"}) // continues [engine]
 	n := b.Nodes[0]
 	labtest.Check(t, b.Export(b.ctx, lab.ClusterVolume+"/neighbour.img", target, 16*mib))
 	for url, size := range map[string]int64{n.URL(target): 16 * mib, n.URL(lab.ClusterTarget): imageSize} {

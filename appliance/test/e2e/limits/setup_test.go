@@ -49,7 +49,7 @@ func newTestCluster(t *testing.T, config lab.ClusterConfig) *testCluster {
 	t.Helper()
 	ctx, l := labtest.Open(t, testLimit, "qemu-img", "qemu-io", "mkfs.xfs", "ip")
 	b := &testCluster{t: t, ctx: ctx, lab: l}
-	config.Extra = fmt.Sprintf("\n[namespace]\nmount = %q\n", l.Path(mount))
+	config.Extra += fmt.Sprintf("\n[namespace]\nmount = %q\n", l.Path(mount))
 	var err error
 	b.Cluster, err = l.Cluster(ctx, config)
 	labtest.Check(t, err)

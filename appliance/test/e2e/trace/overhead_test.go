@@ -85,6 +85,7 @@ func overheadDaemon(ctx context.Context, t *testing.T, l *lab.Lab, mode string) 
 	t.Helper()
 	disk, err := l.Loop("disk-"+mode, 512*mib)
 	labtest.Check(t, err)
+	l.NoReadCache = true
 	extra := "\n[engine]\nrings = 1\n"
 	if mode == "off" {
 		extra += "\n[trace]\ncommands = false\nbpf = \"off\"\n"

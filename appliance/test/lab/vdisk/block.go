@@ -140,6 +140,7 @@ func (d *Disk) carryOut(r *request) error {
 	}
 	switch r.op {
 	case opRead:
+		d.bytesRead.Add(r.Length)
 		return d.transfer(unix.Preadv, r)
 	case opWrite:
 		d.history.noteWrite(r.Offset, r.Length)

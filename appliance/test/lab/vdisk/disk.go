@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -24,6 +25,8 @@ type Disk struct {
 	listener *net.UnixListener
 	served   chan struct{} // closed when the listener's goroutine has ended
 	err      error         // of that goroutine
+
+	bytesRead atomic.Int64
 
 	// access is held for reading by each I/O, so that Fail returns only when none is under way.
 	access  sync.RWMutex
@@ -132,6 +135,9 @@ func (d *Disk) Close() error {
 	<-d.served
 	return errors.Join(err, d.err)
 }
+
+// BytesRead returns the bytes of all reads that the disk has executed.
+func (d *Disk) BytesRead() int64 { return d.bytesRead.Load() }
 
 // Fail makes each I/O fail, including those that are held back, or ends that.
 func (d *Disk) Fail(failing bool) {
