@@ -156,7 +156,7 @@ func runAging(ctx context.Context, o agingOptions) error {
 
 // inLab calls fn while r.lab is a new lab in dir, and then frees its disks.
 func (r *agingRun) inLab(dir string, fn func() error) error {
-	l, err := lab.Open(dir, r.bin)
+	l, err := openLab(dir, r.bin)
 	if err != nil {
 		return err
 	}

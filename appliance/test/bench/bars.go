@@ -19,15 +19,21 @@ var (
 	addedMedian = speedFigure{"added latency", func(mine, theirs Sample) float64 { return mine.P50 - theirs.P50 }}
 	coresUsed   = speedFigure{"cores", func(mine, _ Sample) float64 { return mine.CPU * mine.IOPS / 1e5 }}
 	diskFlushes = speedFigure{"flushes per command", func(mine, _ Sample) float64 { return mine.Flushes }}
+	cpuRatio    = speedFigure{"CPU per command", func(mine, theirs Sample) float64 { return mine.CPU / theirs.CPU }}
+	bytesRatio  = speedFigure{"bytes read", func(mine, theirs Sample) float64 {
+		return mine.BytesRead / theirs.BytesRead
+	}}
 )
 
 // SpeedBar is a row's goal on one kind of disk.
 type SpeedBar struct {
 	figure speedFigure
-	// With a peer, limit is the least ratio to it. Without one, it is the most that the figure may be.
-	peer  string
-	limit float64
-	slow  bool // it applies to the slow disk instead of the local one
+	// With a peer, limit is the least ratio to it, unless atMost is set. Without one, it is the most that the
+	// figure may be.
+	peer   string
+	limit  float64
+	atMost bool
+	slow   bool // it applies to the slow disk instead of the local one
 }
 
 func rateBar(peer string, least float64) SpeedBar {
@@ -83,23 +89,23 @@ type barVerdict struct{ row, figure, value, goal, outcome string }
 
 func (b SpeedBar) judge(row string, r rowResult) barVerdict {
 	v := barVerdict{row: row, figure: b.figure.name, outcome: barMissed}
-	if b.peer == "" {
-		value := r.paired(b.figure, r[0])
-		v.value, v.goal = formatRatio(value), fmt.Sprint("at most ", b.limit)
-		if value <= b.limit {
-			v.outcome = barMet
-		}
-		return v
-	}
+	atMost := b.atMost || b.peer == ""
 	v.goal = fmt.Sprint("at least ", b.limit)
-	peer, found := r.strongest(b.figure, b.peer)
-	if !found {
-		v.figure, v.value, v.outcome = v.figure+" ÷ "+b.peer, noFigure, barUnchecked
-		return v
+	if atMost {
+		v.goal = fmt.Sprint("at most ", b.limit)
+	}
+	peer := r[0]
+	if b.peer != "" {
+		var found bool
+		if peer, found = r.strongest(b.figure, b.peer); !found {
+			v.figure, v.value, v.outcome = v.figure+" ÷ "+b.peer, noFigure, barUnchecked
+			return v
+		}
+		v.figure += " ÷ " + peer.name
 	}
 	value := r.paired(b.figure, peer)
-	v.figure, v.value = v.figure+" ÷ "+peer.name, formatRatio(value)
-	if value >= b.limit {
+	v.value = formatRatio(value)
+	if atMost && value <= b.limit || !atMost && value >= b.limit {
 		v.outcome = barMet
 	}
 	return v

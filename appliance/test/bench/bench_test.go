@@ -47,6 +47,7 @@ func TestVerdict(t *testing.T) {
 		{spdkAIO, []Sample{{IOPS: 4000, CPU: 9}}},
 		{spdkUring, []Sample{{IOPS: 10000, CPU: 18}}},
 		{tgtdAIO, []Sample{{IOPS: 5000}}},
+		{noCache, []Sample{{CPU: 5}}},
 	}
 	for _, c := range []struct {
 		bar  SpeedBar
@@ -57,6 +58,8 @@ func TestVerdict(t *testing.T) {
 		{SpeedBar{figure: perCPURatio, peer: spdk, limit: 2}, "IOPS per CPU second ÷ spdk-aio 1.50 MISSED"},
 		{SpeedBar{figure: coresUsed, limit: 0.25}, "cores 0.30 MISSED"},
 		{SpeedBar{figure: diskFlushes, limit: 0.2}, "flushes per command 0.20 met"},
+		{SpeedBar{figure: cpuRatio, peer: noCache, limit: 1.3, atMost: true}, "CPU per command ÷ no cache 1.20 met"},
+		{SpeedBar{figure: iopsRatio, peer: tgtdAIO, limit: 0.9, atMost: true}, "rate ÷ tgtd-aio 1.00 MISSED"},
 		{rateBar(fioPlain, 1), "rate ÷ fio – not checked"},
 	} {
 		v := c.bar.judge("row", result)

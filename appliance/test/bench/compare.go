@@ -40,6 +40,7 @@ type benchRow struct {
 	peers   []rowSide
 	bars    []SpeedBar
 	seconds float64 // the least length of a run
+	rounds  int     // if it is not the number of -rounds
 	local   bool    // it does not run on the slow disk
 }
 
@@ -86,7 +87,7 @@ func (o *benchOptions) selectPeers(s benchSection, row benchRow) []rowSide {
 		return o.spdk == "" && peerFamily(p.name) == spdk || p.local && s.slow
 	})
 	for _, name := range o.peers {
-		if s.anyPeer || s.cluster == nil && isLunard(name) {
+		if s.anyPeer || s.cluster == nil && !s.startedByRows && isLunard(name) {
 			peers = append(peers, rowSide{name: name})
 		}
 	}
@@ -94,7 +95,7 @@ func (o *benchOptions) selectPeers(s benchSection, row benchRow) []rowSide {
 }
 
 func isLunard(target string) bool {
-	return target == lunardName || strings.HasPrefix(target, lunardName+"=")
+	return target == lunardName || target == noCache || strings.HasPrefix(target, lunardName+"=")
 }
 
 // rowReport collects the outcomes of rows. A row that fails does not keep the others from running.
@@ -139,7 +140,7 @@ func (row benchRow) measure(ctx context.Context, rounds int, start func(string) 
 		run.load, run.seconds = row.load, max(run.seconds, row.seconds)
 		runs[i], result[i].name = run, side.name
 	}
-	for round := range rounds {
+	for round := range cmp.Or(row.rounds, rounds) {
 		for i := range sides {
 			if round%2 == 1 {
 				i = len(sides) - 1 - i
@@ -212,6 +213,9 @@ func (s benchSection) measure(ctx context.Context, o benchOptions, p benchProgra
 		if report.measure(ctx, row, o.rounds, start); set.broken != nil || ctx.Err() != nil {
 			return nil // the report has the failure
 		}
+	}
+	if s.startedByRows {
+		return nil
 	}
 	return printHugePages(os.Stdout, set.targets)
 }

@@ -1,7 +1,8 @@
 // Command bench compares lunard with tgtd, SPDK's iscsi_tgt, fio and other programs, on a local disk and on a disk
 // with 1 ms of latency. Each target has its own XFS and loop device.
 //
-//   - rows.go is the table of loads, peers and goals. A row's method (methods.go, tools.go) prepares and times one run.
+//   - rows.go is the table of loads, peers and goals. A row's method (methods.go, tools.go, read_cache.go) prepares
+//     and times one run.
 //   - compare.go selects the rows and lets their sides take turns. bars.go judges the goals, and table.go prints.
 //   - targets.go starts the targets of a section, and slowdisk.go serves the slow disk.
 //   - client/ has the two initiators: libiscsi, and one that batches its system calls.

@@ -49,7 +49,7 @@ func measureGrowth(ctx context.Context, l *lab.Lab, client string, seconds float
 }
 
 func growSessions(ctx context.Context, parent *lab.Lab, client string, luns int, seconds float64) (rows []GrowthRow, err error) {
-	l, err := lab.Open(parent.Path(fmt.Sprintf("l%d", luns)), parent.Bin)
+	l, err := openLab(parent.Path(fmt.Sprintf("l%d", luns)), parent.Bin)
 	if err != nil {
 		return nil, err
 	}

@@ -87,6 +87,16 @@ func parse(args []string) (benchOptions, error) {
 	return o, nil
 }
 
+// openLab returns a lab whose nodes have no read cache, because a hit cannot be compared with a read from a disk.
+func openLab(dir, bin string) (*lab.Lab, error) {
+	l, err := lab.Open(dir, bin)
+	if err != nil {
+		return nil, err
+	}
+	l.NoReadCache = true
+	return l, nil
+}
+
 func runBenchmark(ctx context.Context, o benchOptions) (err error) {
 	sections := o.selectSections(benchTable())
 	if len(sections) == 0 {
@@ -105,7 +115,7 @@ func runBenchmark(ctx context.Context, o benchOptions) (err error) {
 		return err
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // a temporary folder
-	l, err := lab.Open(dir, o.bin)
+	l, err := openLab(dir, o.bin)
 	if err != nil {
 		return err
 	}

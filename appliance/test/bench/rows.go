@@ -43,6 +43,11 @@ func benchTable() []benchSection {
 		// Direct I/O goes beneath the coordinator's mount, which must not be on this machine's kernel.
 		{name: "direct", cluster: &lab.ClusterConfig{OwnKernels: true}, size: 128 * mebibyte, local: true,
 			rows: otherNodeRows(rowRun.direct)},
+		// Only these sections have a read cache.
+		{name: "cache-hits", readCache: true, size: hotSize, prepare: rowRun.warmCache, rows: cacheHitRows()},
+		{name: "cache-misses", readCache: true, size: coldSize + hotSize, prepare: rowRun.warmCache, local: true,
+			rows: cacheMissRows()},
+		{name: "cache-boot", readCache: true, startedByRows: true, local: true, rows: cloneBootRows()},
 	}
 }
 
@@ -238,4 +243,41 @@ func redirectedRows() []benchRow {
 		}
 	}
 	return rows
+}
+
+func cacheHitRows() []benchRow {
+	hits := func(load Workload, bars ...SpeedBar) benchRow {
+		return benchRow{name: "cached " + load.String() + " ÷ uncached peers", load: load, method: rowRun.fromCache,
+			peers: []rowSide{{name: spdkAIO}, {name: spdkUring}, {name: noCache}}, bars: bars}
+	}
+	rows := []benchRow{
+		hits(random(4*kibibyte, 1), SpeedBar{figure: iopsRatio, peer: spdk, limit: 20, slow: true}),
+		hits(random(4*kibibyte, 32), rateBar(spdk, 2.5)),
+		hits(random(64*kibibyte, 16)),
+		hits(sequential(mebibyte, 4)),
+	}
+	for i := range rows {
+		rows[i].local = rows[i].load.Depth > 1
+	}
+	return rows
+}
+
+// cacheMissRows have many short rounds, because their goal is much smaller than the variation between two runs.
+func cacheMissRows() []benchRow {
+	misses := func(load Workload, size int64) benchRow {
+		load.Size = size
+		return benchRow{load: load, method: rowRun.pastCache, rounds: 61, peers: []rowSide{{name: noCache}},
+			bars: []SpeedBar{{figure: cpuRatio, peer: noCache, limit: 1.03, atMost: true}}}
+	}
+	small := scattered(4*kibibyte, 32).onePass()
+	return []benchRow{
+		misses(small, 16*mebibyte), misses(small.mixed(), 16*mebibyte), misses(sequential(mebibyte, 4), 128*mebibyte),
+	}
+}
+
+func cloneBootRows() []benchRow {
+	return []benchRow{{
+		name: "32 clones through three nodes", method: rowRun.bootClones, rounds: 1, peers: []rowSide{{name: noCache}},
+		bars: []SpeedBar{{figure: bytesRatio, peer: noCache, limit: 0.25, atMost: true}},
+	}}
 }

@@ -24,6 +24,8 @@ type Sample struct {
 	CPU float64 `json:"-"`
 	// Reads, Writes and Flushes are the requests at the target's disk per command.
 	Reads, Writes, Flushes float64 `json:"-"`
+	// BytesRead is what a whole run has read from the disk. Only the boot of clones counts it.
+	BytesRead float64 `json:"-"`
 }
 
 // warmUp returns the time before a run that the client excludes from its figures; see start_clock in client/load.h.
@@ -125,6 +127,8 @@ func medians(samples []Sample) Sample {
 		Reads:   of(func(s Sample) float64 { return s.Reads }),
 		Writes:  of(func(s Sample) float64 { return s.Writes }),
 		Flushes: of(func(s Sample) float64 { return s.Flushes }),
+
+		BytesRead: of(func(s Sample) float64 { return s.BytesRead }),
 	}
 }
 

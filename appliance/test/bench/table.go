@@ -53,6 +53,9 @@ func (r rowResult) print(w io.Writer, name string, load Workload) {
 		printCells(w, side.name, fmt.Sprintf("%.0f", s.IOPS),
 			formatKnown("%.0f", s.IOPS*float64(load.Block)/mebibyte), formatKnown("%.0f", s.P50),
 			formatKnown("%.0f", s.P99), formatKnown("%.1f", s.CPU*1e6/1e5), requests, ratio, perCPU)
+		if s.BytesRead > 0 {
+			fmt.Fprintf(w, "  %-14s %.0f MiB were read from the disk.\n", "", s.BytesRead/mebibyte)
+		}
 	}
 	if fio, found := r.strongest(iopsRatio, fioPlain); found && load.Depth*load.Connections == 1 {
 		fmt.Fprintf(w, "  %s adds %.0f µs to fio's median latency.\n", r[0].name, r.paired(addedMedian, fio))

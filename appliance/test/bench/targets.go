@@ -28,6 +28,7 @@ const (
 // The names of targets. lunardName is compared with all others.
 const (
 	lunardName = "lunard"
+	noCache    = "no cache" // lunard without its read cache, in a section with readCache
 	tgtdAIO    = "tgtd-aio"
 	tgtdRdwr   = "tgtd-rdwr"
 	spdk       = "spdk" // stands for the better of the next two
@@ -53,6 +54,7 @@ type Target struct {
 	sharedFile string           // the image below lunard's /ClusterStorage
 	checked    []Workload       // the shapes that have passed the data check
 	snapshots  int              // how many lunard has taken
+	nextCold   int64            // the offset of the next run of pastCache
 }
 
 // measure runs a load on the target.
@@ -104,6 +106,8 @@ type targetShape struct {
 	empty          bool  // the LUNs are not filled
 	slow           bool  // the disks are those of newSlowDisk
 	clusterStorage bool  // lunard shows its volume as files
+	readCache      bool  // lunard has its default read cache
+	startedByRows  bool  // a target is only a name, and each run starts what it needs
 	// cluster, if not nil, makes the targets the two nodes of a cluster: coordinatorNode and otherNode.
 	cluster *lab.ClusterConfig
 }
@@ -130,7 +134,7 @@ func openTargetSet(o benchOptions, programs benchPrograms, shape targetShape) (*
 	if err != nil {
 		return nil, err
 	}
-	l, err := lab.Open(dir, o.bin)
+	l, err := openLab(dir, o.bin)
 	shape.luns = max(shape.luns, 1)
 	shape.size = cmp.Or(shape.size, imageSize)
 	return &targetSet{benchPrograms: programs, targetShape: shape, lab: l}, err
@@ -146,6 +150,9 @@ func (f *targetSet) find(name string) *Target {
 
 // start starts a target and fills its LUNs.
 func (f *targetSet) start(ctx context.Context, name string) (*Target, error) {
+	if f.startedByRows {
+		return &Target{Name: name}, nil
+	}
 	if f.cluster != nil {
 		err := f.startCluster(ctx)
 		return f.find(name), err
@@ -244,10 +251,19 @@ func (f *targetSet) startTgtd(ctx context.Context, store lab.TgtdStore, file str
 // lunImageName names the image of one of lunard's LUNs after the first.
 func lunImageName(lun int) string { return fmt.Sprintf("%s/disk%d.img", lab.ClusterVolume, lun) }
 
-// startLunard gives each build a lab of its own: there may be several.
-func (f *targetSet) startLunard(ctx context.Context, t *Target) error {
-	_, bin, _ := strings.Cut(t.Name, "=")
+// openLunardLab gives each lunard a lab of its own, because there may be several builds.
+func (f *targetSet) openLunardLab(target string) (*lab.Lab, error) {
+	_, bin, _ := strings.Cut(target, "=")
 	own, err := lab.Open(f.lab.Path(fmt.Sprint("l", len(f.labs))), cmp.Or(bin, f.lab.Bin))
+	if err != nil {
+		return nil, err
+	}
+	own.NoReadCache = !f.readCache || target == noCache
+	return own, nil
+}
+
+func (f *targetSet) startLunard(ctx context.Context, t *Target) error {
+	own, err := f.openLunardLab(t.Name)
 	if err != nil {
 		return err
 	}
