@@ -94,9 +94,11 @@ func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest, lease
 	if err != nil {
 		return proof, err
 	}
-	owner := elections.MountOwner{Node: o.Node, Incarnation: o.Incarnation}
-	if err := pt.awaitReadsEnd(ctx, owner, victim.Node, time.Until(leaseEnd)); err != nil {
-		return proof, err
+	if proof.Method != fence.Lease {
+		owner := elections.MountOwner{Node: o.Node, Incarnation: o.Incarnation}
+		if err := pt.awaitReadsEnd(ctx, owner, victim.Node, time.Until(leaseEnd)); err != nil {
+			return proof, err
+		}
 	}
 	if c := pt.Coordinator(0); c != nil {
 		c.Expel(protocol.NodeID(o.Node), o.Incarnation)

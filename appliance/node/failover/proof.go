@@ -118,7 +118,8 @@ func (s *proofSearch) step(ctx context.Context, standing elections.Standing) (_ 
 		return proofResult{readsEnded: true, err: err}, true
 	case proofRecorded:
 		err := fmt.Errorf("%w: the node was already fenced, %s", errNotNeeded, standing.Recorded)
-		return proofResult{readsEnded: standing.Recorded == recordedProof(guardMethod), err: err}, true
+		ended := standing.Recorded == recordedProof(guardMethod) || standing.Recorded == recordedProof(fence.Lease)
+		return proofResult{readsEnded: ended, err: err}, true
 	case proofByMethod:
 		s.startMethod(ctx)
 	case proofBooting, proofAlive:
@@ -137,7 +138,7 @@ func (s *proofSearch) startMethod(ctx context.Context) {
 	s.byMethod, s.cancel = result, cancel
 	s.workers.Go(func() {
 		proof, err := s.fencer.Fence(ctx, s.victim)
-		result <- proofResult{proof: proof, err: err}
+		result <- proofResult{proof: proof, readsEnded: proof.Method == fence.Lease, err: err}
 	})
 }
 
@@ -198,10 +199,14 @@ func (s *proofSearch) record(ctx context.Context, r proofResult) {
 }
 
 // awaitReadsEnd waits until a victim that cannot write serves no more reads from stale layouts or from its cache: until
-// its session has run out, its guard has answered, or it has retired the incarnation.
+// its session has run out, its guard has answered, or it has retired the incarnation. It waits only once for an
+// incarnation, because left does not shrink if the victim's deadline is unknown.
 func (pt *Participant) awaitReadsEnd(
 	ctx context.Context, owner elections.MountOwner, victim fence.Node, left time.Duration,
 ) error {
+	if ended, _ := pt.mgr.readsEnded.Load(owner.Node); ended == owner.Incarnation {
+		return ctx.Err()
+	}
 	waiting, stop := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
@@ -215,5 +220,9 @@ func (pt *Participant) awaitReadsEnd(
 	_ = pt.mgr.deps.Membership.AwaitSessionEnd(waiting, victim, left) // fails only if waiting has ended
 	stop()
 	watcher.Wait()
-	return ctx.Err()
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	pt.mgr.readsEnded.Store(owner.Node, owner.Incarnation)
+	return nil
 }

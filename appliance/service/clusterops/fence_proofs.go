@@ -65,7 +65,9 @@ func (svc *Service) collectProofs(
 ) (proofs map[string]string, unproven []string) {
 	proofs = map[string]string{}
 	failed := map[string]string{}
+	began, spent := time.Now(), o.Spent
 	for round := 1; ; round++ {
+		o.Spent = spent + time.Since(began)
 		answer, notes := svc.fenceEverywhere(ctx, o)
 		unproven = append(unproven, notes...)
 		maps.Copy(proofs, answer.Proofs)
@@ -138,8 +140,10 @@ func (svc *Service) fenceEverywhere(
 ) (all failover.FenceResult, notes []string) {
 	ctx, cancel := context.WithTimeout(ctx, fenceLimit)
 	defer cancel()
+	began := time.Now()
 	view := svc.deps.Membership.LastView(ctx)
 	all = svc.deps.Failover.FenceHere(ctx, o)
+	o.Spent += time.Since(began) // so that the other nodes do not wait for the same part of the lease again
 	others := slices.DeleteFunc(svc.deps.Peers.All(), func(m records.Member) bool {
 		_, present := view.Nodes[m.Name]
 		return m.Name == o.Node || len(o.Volumes) > 0 && !present // a silent node must not delay every round
