@@ -69,7 +69,7 @@ type Manager struct {
 	mu           sync.RWMutex // guards participants; no other lock is taken under it
 	participants map[*volumes.Volume]*Participant
 
-	readsEnded sync.Map // by node, the last incarnation for which awaitReadsEnd has waited
+	readsEnded sync.Map // by node, the last fence.Node for which awaitReadsEnd has waited
 }
 
 // NewManager returns a Manager. It starts no goroutine.

@@ -199,12 +199,13 @@ func (s *proofSearch) record(ctx context.Context, r proofResult) {
 }
 
 // awaitReadsEnd waits until a victim that cannot write serves no more reads from stale layouts or from its cache: until
-// its session has run out, its guard has answered, or it has retired the incarnation. It waits only once for an
-// incarnation, because left does not shrink if the victim's deadline is unknown.
+// its session has run out, its guard has answered, or it has retired the incarnation. If the victim's deadline is
+// unknown, left is longer than a lease and does not shrink from term to term, so that wait is made only once.
 func (pt *Participant) awaitReadsEnd(
 	ctx context.Context, owner elections.MountOwner, victim fence.Node, left time.Duration,
 ) error {
-	if ended, _ := pt.mgr.readsEnded.Load(owner.Node); ended == owner.Incarnation {
+	ended, _ := pt.mgr.readsEnded.Load(owner.Node)
+	if ended == victim && left > pt.mgr.deps.Membership.Current().TTL {
 		return ctx.Err()
 	}
 	waiting, stop := context.WithCancel(ctx)
@@ -223,6 +224,6 @@ func (pt *Participant) awaitReadsEnd(
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	pt.mgr.readsEnded.Store(owner.Node, owner.Incarnation)
+	pt.mgr.readsEnded.Store(owner.Node, victim)
 	return nil
 }
