@@ -3,8 +3,12 @@ package readcache
 import (
 	"log/slog"
 	"math/bits"
+	"runtime"
 	"sync"
 	"sync/atomic"
+	"unsafe"
+
+	"lunar/internal/hugepages"
 )
 
 // BlockSize is the unit of caching, in bytes.
@@ -28,16 +32,21 @@ type Key struct {
 
 // Store is a set-associative cache of blocks, with CLOCK eviction in each set. It is safe for concurrent use.
 type Store struct {
-	tags   []setTags // by set
+	index  []setIndex // by set
 	sets   []entrySet
 	slots  slotMemory
-	misses missHistory
+	clock  missClock
 	scopes scopeTable
 	spaces atomic.Uint64 // the last Space
 }
 
-// setTags has a hash of each key in a set, or 0 for an empty way. It fills one line of the processor's cache, and a
-// miss reads nothing else. Changes need the set's lock.
+// setIndex is all that a miss touches. It fills two adjacent lines of the processor's cache, which are fetched together.
+type setIndex struct {
+	tags   setTags
+	misses missRecords
+}
+
+// setTags has a hash of each key in a set, or 0 for an empty way. Changes need the set's lock.
 type setTags [ways]atomic.Uint32
 
 // entrySet holds the entries of one set. It has no pointers, so the garbage collector does not scan it.
@@ -57,16 +66,31 @@ type cacheEntry struct {
 }
 
 // New returns a Store for at most limit bytes of blocks, or nil if that is too little for any. A nil Store caches
-// nothing. Memory for blocks is taken as it is needed; the index takes another 1.3% of limit.
+// nothing. Memory for blocks is taken as it is needed; the index takes another 1.1% of limit.
 func New(limit int64, log *slog.Logger) *Store {
 	sets := int(min(limit/BlockSize, maxSlots) / ways)
 	if sets <= 0 {
 		return nil
 	}
-	s := &Store{tags: make([]setTags, sets), sets: make([]entrySet, sets)}
+	s := &Store{sets: make([]entrySet, sets)}
+	s.allocateIndex(sets)
 	s.slots.init(sets*ways, log)
-	s.misses.init(sets * ways)
+	s.clock.blocksPerTick = uint32(max(1, sets*ways/ticksPerCache))
 	return s
+}
+
+// minHugeIndex is the size in bytes from which the index is put in huge pages. Each miss would otherwise miss the TLB.
+const minHugeIndex = 256 << 10
+
+func (s *Store) allocateIndex(sets int) {
+	if size := sets * int(unsafe.Sizeof(setIndex{})); size >= minHugeIndex {
+		if memory, unmap, err := hugepages.Map((size + hugepages.Size - 1) / hugepages.Size * hugepages.Size); err == nil {
+			s.index = unsafe.Slice((*setIndex)(unsafe.Pointer(&memory[0])), sets)
+			runtime.AddCleanup(s, func(unmap func()) { unmap() }, unmap) // Scopes may use it after Close
+			return
+		}
+	}
+	s.index = make([]setIndex, sets)
 }
 
 // Close frees the memory for blocks. No other call may run during it or follow it, except those of Usage and of Scopes
@@ -118,7 +142,7 @@ func (t *setTags) has(tag uint32) bool {
 // find returns the way of the live entry for k, or -1. The caller holds the set's lock.
 func (s *Store) find(set int, tag uint32, k Key) int {
 	for way := range ways {
-		if e := &s.sets[set].entries[way]; s.tags[set][way].Load() == tag && e.key == k && s.scopes.owns(e) {
+		if e := &s.sets[set].entries[way]; s.index[set].tags[way].Load() == tag && e.key == k && s.scopes.owns(e) {
 			return way
 		}
 	}
@@ -142,7 +166,7 @@ func (s *Store) Read(k Key, p []byte) bool {
 // readBlock copies the block at k, without its first skip bytes, and returns the number of bytes copied.
 func (s *Store) readBlock(k Key, skip int64, p []byte) int {
 	set, tag := s.locate(k)
-	if !s.tags[set].has(tag) {
+	if !s.index[set].tags.has(tag) {
 		return 0
 	}
 	es := &s.sets[set]
@@ -176,9 +200,9 @@ func (s *Store) insert(t *Ticket, k Key, block []byte) {
 	*e = cacheEntry{key: k, generation: t.generation, owner: t.scope.index, slot: e.slot}
 	es.referenced &^= 1 << way
 	copy(s.slots.block(e.slot), block)
-	s.tags[set][way].Store(tag)
+	s.index[set].tags[way].Store(tag)
 	if !t.isValid() {
-		s.tags[set][way].Store(0)
+		s.index[set].tags[way].Store(0)
 	}
 }
 
@@ -187,7 +211,7 @@ func (s *Store) insert(t *Ticket, k Key, block []byte) {
 func (s *Store) vacantWay(set int) int {
 	es := &s.sets[set]
 	for way := range int(es.filled) {
-		if s.tags[set][way].Load() == 0 || !s.scopes.owns(&es.entries[way]) {
+		if s.index[set].tags[way].Load() == 0 || !s.scopes.owns(&es.entries[way]) {
 			return way
 		}
 	}
@@ -214,13 +238,13 @@ func (s *Store) vacantWay(set int) int {
 // remove removes the block at k, if the Scope with that index owns it.
 func (s *Store) remove(owner uint32, k Key) {
 	set, tag := s.locate(k)
-	if !s.tags[set].has(tag) {
+	if !s.index[set].tags.has(tag) {
 		return
 	}
 	es := &s.sets[set]
 	es.mu.Lock()
 	defer es.mu.Unlock()
 	if way := s.find(set, tag, k); way >= 0 && es.entries[way].owner == owner {
-		s.tags[set][way].Store(0)
+		s.index[set].tags[way].Store(0)
 	}
 }
