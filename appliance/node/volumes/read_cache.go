@@ -36,11 +36,14 @@ func (att *Attachment) ReadCacheStatus() *api.ReadCacheStatus {
 	s := &api.ReadCacheStatus{Blocks: api.CachesNone}
 	s.Memory, s.Limit = att.cache.store.Usage()
 	state, _ := att.State()
+	m := att.cache.membership.Current()
 	switch blocks := att.IO.CachedBlocks(); {
 	case s.Limit == 0:
 		s.Reason = "engine.read_cache_mib is -1, or memory is short"
 	case blocks == volume.CacheNothing:
 		s.Reason = "the volume's setting is off"
+	case m != nil && m.Shared && !m.AllHaveReadCache():
+		s.Reason = "a member runs an older release"
 	case state == api.Redirected:
 		s.Reason = "I/O is redirected"
 	case blocks == volume.CacheAll:
