@@ -10,7 +10,7 @@
 //   - volume.go, files.go, snapshots.go, locks.go: opening images; namespace calls; file locks
 //   - image.go, request.go, local.go: reads and writes, on the device or through the image's file
 //   - own_copy.go: reads from the coordinator's own copy of a mirrored volume
-//   - read_cache.go, delegations.go: reads from the node's read cache (read-cache.md)
+//   - read_cache.go, delegations.go, pending_fills.go: reads from the node's read cache (read-cache.md)
 //   - layout_cache.go, window_table.go: the limit on the memory of layouts
 //   - flush.go, unmap.go, cas.go, copy.go, mapped.go, bytes.go, blocking.go: the other operations
 //   - unit.go, cancel.go, unanswered.go: wait limits and cancellation for initiators

@@ -37,30 +37,60 @@ type cachingFile interface {
 
 // ReadCached is a Read that the node's read cache may serve. If retain is false, a miss does not fill the cache.
 func (im *Image) ReadCached(lane int, p []byte, off int64, retain bool, done func(error)) {
-	im.beginCached(lane, p, off, retain, waitLimit{}, done)
+	im.beginCached(cacheableRead{lane: lane, buf: p, off: off, retain: retain, done: done})
 }
 
 // ReadCached is a cancellable Image.ReadCached. It implements scsi.CachedReader.
 func (u Unit) ReadCached(lane int, p []byte, off int64, retain bool, done func(error)) {
-	u.beginCached(lane, p, off, retain, u.nextLimit(lane, 0), done)
+	u.beginCached(cacheableRead{lane: lane, buf: p, off: off, retain: retain, limit: u.nextLimit(lane, 0), done: done})
 }
 
-// beginCached looks the range up within one callback of the lane, so a recall cannot be answered during a hit.
-func (im *Image) beginCached(lane int, p []byte, off int64, retain bool, limit waitLimit, done func(error)) {
-	mark, view := im.v.freeLists[lane].timer.Take(), im.view.Load()
-	r := layout.Range{Off: off, Len: int64(len(p))}
+// cacheableRead has the arguments of one ReadCached.
+type cacheableRead struct {
+	lane   int
+	mark   uint32
+	buf    []byte
+	off    int64
+	retain bool
+	waited bool // for another read's fill
+	limit  waitLimit
+	done   func(error)
+}
+
+func (im *Image) beginCached(read cacheableRead) {
+	read.mark = im.v.freeLists[read.lane].timer.Take()
+	im.lookUp(&read)
+}
+
+// lookUp looks the range up within one callback of the lane, so a recall cannot be answered during a hit.
+func (im *Image) lookUp(read *cacheableRead) {
+	view, r, done := im.view.Load(), layout.Range{Off: read.off, Len: int64(len(read.buf))}, read.done
 	if keys, ok := im.cacheKeysOf(view, r); ok {
 		// The lease is checked last. A node that was stopped at any earlier point may have been fenced meanwhile.
-		if keys.each(p, off, im.v.opts.ReadCache.Read) && im.v.opts.LeaseHolds() {
-			im.v.counters[lane].add(cachedRead, r.Len)
+		if keys.each(read.buf, read.off, im.v.opts.ReadCache.Read) && im.v.opts.LeaseHolds() {
+			im.v.counters[read.lane].add(cachedRead, r.Len)
 			done(nil)
 			return
 		}
-		if retain {
-			done = im.fillingCache(lane, view, keys, p, off, done)
+		if keys.delegated != nil && !read.waited && im.joinFill(read, keys) {
+			return
+		}
+		if read.retain {
+			done = im.fillingCache(read.lane, view, keys, read.buf, read.off, done)
 		}
 	}
-	im.begin(lane, mark, p, off, false, false, limit, done)
+	im.begin(read.lane, read.mark, read.buf, read.off, false, false, read.limit, done)
+}
+
+// joinFill reports whether a read of delegated blocks now waits for another read that is filling the cache with them.
+func (im *Image) joinFill(read *cacheableRead, keys cacheKeys) bool {
+	first, _ := keys.at(read.off, len(read.buf))
+	if !im.v.pendingFills.isFilling(first.Off) {
+		return false
+	}
+	again := *read
+	again.waited = true
+	return im.awaitFill(read.lane, first.Off, func() { im.lookUp(&again) })
 }
 
 // cacheKeys says how the blocks of one read are named in the cache.
@@ -119,11 +149,12 @@ type cacheFill struct {
 	finish func(error) // the method readDone
 	next   *cacheFill
 
-	ticket readcache.Ticket
-	keys   cacheKeys
-	buf    []byte
-	off    int64
-	done   func(error)
+	pending *pendingFill // nil unless other reads can wait for it
+	ticket  readcache.Ticket
+	keys    cacheKeys
+	buf     []byte
+	off     int64
+	done    func(error)
 }
 
 // fillingCache returns the callback for a read that has missed: done itself, or one that fills the cache first. Reads of
@@ -153,6 +184,9 @@ func (im *Image) fillingCache(
 	}
 	list.fills = f.next
 	*f = cacheFill{list: list, finish: f.finish, ticket: ticket, keys: keys, buf: p, off: off, done: done}
+	if keys.delegated != nil {
+		f.pending = im.v.pendingFills.begin(first.Off)
+	}
 	return f.finish
 }
 
@@ -163,6 +197,7 @@ func (f *cacheFill) readDone(err error) {
 			return true
 		})
 	}
+	f.pending.finish()
 	done := f.done
 	*f = cacheFill{list: f.list, finish: f.finish, next: f.list.fills}
 	f.list.fills = f

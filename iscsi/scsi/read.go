@@ -1,8 +1,7 @@
 package scsi
 
-// readCommands are READ and PRE-FETCH (SBC-3 §5.10 to §5.18). DPO is a hint that is not needed;
-// FUA is met because no volatile cache stands between the unit and its volume. RDPROTECT is
-// refused: there is no protection information.
+// readCommands are READ and PRE-FETCH (SBC-3 §5.10 to §5.18). For DPO and FUA, see CachedReader.
+// RDPROTECT is refused: there is no protection information.
 var readCommands = []commandSpec{
 	{
 		opcode: 0x08, action: noServiceAction, name: "READ(6)",

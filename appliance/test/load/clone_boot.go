@@ -94,11 +94,8 @@ func BootClones(ctx context.Context, c *lab.Cluster) (boot CloneBoot, err error)
 	before, began := c.BytesRead(), time.Now()
 	errs := make([]error, len(hosts))
 	var booting sync.WaitGroup
-	var ahead chan struct{}
 	for i, paths := range hosts {
-		host := bootingHost{paths: paths, ahead: ahead, progress: make(chan struct{}, len(commands))}
-		booting.Go(func() { errs[i] = host.run(commands) })
-		ahead = host.progress
+		booting.Go(func() { errs[i] = bootHost(paths, commands) })
 	}
 	booting.Wait()
 	boot.Took = time.Since(began)
@@ -139,24 +136,12 @@ func exportClones(ctx context.Context, c *lab.Cluster) error {
 	return nil
 }
 
-// bootingHost stays behind the host that has started before it. Hosts that request a block at the same moment would
-// all miss, and the result would depend on the machine's timing.
-type bootingHost struct {
-	paths    []*Session
-	ahead    chan struct{} // the progress of the previous host; nil for the first
-	progress chan struct{} // gets a value after each command, and is closed at the end
-}
-
-func (h bootingHost) run(commands []bootCommand) error {
-	defer close(h.progress)
+// bootHost sends the commands one at a time, over its paths in turn.
+func bootHost(paths []*Session, commands []bootCommand) error {
 	for i, command := range commands {
-		if h.ahead != nil {
-			<-h.ahead
-		}
-		if err := command.run(h.paths[i%len(h.paths)]); err != nil {
+		if err := command.run(paths[i%len(paths)]); err != nil {
 			return fmt.Errorf("%+v: %w", command, err)
 		}
-		h.progress <- struct{}{}
 	}
 	return nil
 }

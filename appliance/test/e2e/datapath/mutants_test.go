@@ -29,7 +29,7 @@ var readCacheMutants = []mutants.Mutant{
 	mutants.New("the lease", inVolume+"read_cache.go", "im.v.opts.LeaseHolds()", "(BROKEN || $0)"),
 	mutants.New("redirection", inVolume+"read_cache.go", "view.Redirected", "!BROKEN && $0"),
 	mutants.New("pauses", inVolume+"read_cache.go", "view.Waits(r)", "!BROKEN && $0"),
-	mutants.New("DPO", inVolume+"read_cache.go", "if retain {", "if BROKEN || retain {"),
+	mutants.New("DPO", inVolume+"read_cache.go", "if read.retain {", "if BROKEN || read.retain {"),
 	mutants.New("freed addresses", inVolume+"delegations.go", "r.Len < readcache.MaxRemoval", "!BROKEN && $0"),
 	mutants.New("futile requests", inVolume+"delegations.go", "answer.Futile &&", "!BROKEN && $0"),
 }
