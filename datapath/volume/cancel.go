@@ -46,7 +46,8 @@ func (u Unit) continueWait(lane int, waited waitLimit) {
 
 // Cancel ends the lane's operations whose flag is set. Those that wait on this node end at once.
 // Those that were sent end when they can have no later effect: see unanswered.go. Direct I/O in
-// flight runs to completion, and a write counts as stalled until then.
+// flight runs to completion, and a write counts as stalled until then. A read that waits for a fill
+// of the cache continues too.
 func (u Unit) Cancel(lane int) {
 	im := u.Image
 	im.scanStalls(lane)

@@ -200,7 +200,9 @@ func (im *Image) acceptDelegations(a *imageAttachment, request uint64, answer pr
 	if answer.Futile && im.attached.Load() == a {
 		d.setRequested(^uint64(0))
 		im.expireRequestsLocked()
-		d.expiry.Reset(delegationPause) // a passing failure must not block the image for a long pause
+		if d.expiry.Stop() { // a passing failure must not block the image for a long pause
+			d.expiry.Reset(delegationPause)
+		}
 	}
 	if err := d.held.Accept(request, answer); err != nil {
 		im.v.opts.Log.Warn("read delegation refused", "image", im.path, "err", err)

@@ -91,7 +91,7 @@ func (im *Image) awaitFill(lane int, address int64, retry func()) bool {
 		retry()
 		im.lanes[lane].redirected.End(&w.pending)
 	}
-	w.timer = time.AfterFunc(maxFillWait, func() { im.v.postOrRun(context.Background(), lane, w.resume) })
+	w.timer = time.AfterFunc(maxFillWait, func() { _ = im.v.post(context.Background(), lane, w.resume) })
 	f.waiting = append(f.waiting, w)
 	return true
 }

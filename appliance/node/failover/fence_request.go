@@ -88,6 +88,7 @@ func (pt *Participant) fenceOnRequest(ctx context.Context, o FenceRequest, lease
 			return fence.Proof{Method: fence.Lease, Detail: "the node was already fenced"}, nil
 		}
 	}
+	o.Spent = elections.MaxTTL - time.Until(leaseEnd) // earlier volumes have taken time
 	victim := o.victim(m.TTL)
 	proof, err := att.Fencer.Fence(ctx, victim)
 	pt.mgr.deps.Counters.CountFencing(proof.Took, err)

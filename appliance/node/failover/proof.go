@@ -200,7 +200,7 @@ func (s *proofSearch) record(ctx context.Context, r proofResult) {
 
 // awaitReadsEnd waits until a victim that cannot write serves no more reads from stale layouts or from its cache: until
 // its session has run out, its guard has answered, or it has retired the incarnation. If the victim's deadline is
-// unknown, left is longer than a lease and does not shrink from term to term, so that wait is made only once.
+// unknown, left does not shrink from term to term, so a wait that is longer than a lease is made only once.
 func (pt *Participant) awaitReadsEnd(
 	ctx context.Context, owner elections.MountOwner, victim fence.Node, left time.Duration,
 ) error {

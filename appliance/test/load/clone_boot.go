@@ -16,7 +16,7 @@ import (
 const (
 	bootClones = 32
 	// The template consists of slots. A boot reads the start of each slot, and writes only to the last block of a slot.
-	bootSlots    = 512
+	bootSlots    = 2048
 	bootSlotSize = 128 << 10
 	templateSize = bootSlots * bootSlotSize
 	// A boot writes after every bootWriteGap reads. One write goes to a slot, and the others to a journal.
