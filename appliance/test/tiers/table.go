@@ -113,7 +113,9 @@ var endToEndParts = []Part{
 	{Name: "kernels-upgrade", Tier: Selected, Seconds: 200, Tests: "e2e/upgrade:" + ownKernels, Needs: "releases",
 		About: "cluster/members node/lease datapath/wire"},
 	{Name: "kernels-repair", Tier: Selected, Seconds: 70, Tests: "e2e/repair:" + ownKernels, About: "service/repair"},
-	{Name: "kernels-cluster", Tier: Selected, Seconds: 360, Tests: "e2e/cluster:" + ownKernels,
+	{Name: "kernels-cache", Tier: Selected, Seconds: 120, Tests: "e2e/cluster:CloneBootOnOwnKernels|StoppedCacheOnOwnKernels",
+		About: aboutFailover + " " + aboutDataPath + " node/volumes"},
+	{Name: "kernels-cluster", Tier: Selected, Seconds: 240, Tests: "e2e/cluster:" + ownKernels,
 		About: aboutFailover + " " + aboutDataPath + " node/volumes"},
 
 	{Name: "e2e-datapath", Tier: Selected, Seconds: 80, Jobs: 4, Tests: "e2e e2e/datapath e2e/terms e2e/hostile e2e/trace",
