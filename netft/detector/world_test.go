@@ -410,10 +410,15 @@ func (w *simWorld) delay(l *simLink) time.Duration {
 	return d
 }
 
-// beat sends a beat of the observer, unless it is stopped or frozen.
+// beat sends a beat of the observer. Like the heartbeat thread, an observer that was stopped or frozen sends each overdue
+// beat at most one tick after it has judged again.
 func (w *simWorld) beat(l *simLink) {
+	if until := max(w.stopped, w.frozen); w.now < until {
+		w.at(until+w.upTo(w.tick), simEvent{kind: evBeat, link: l})
+		return
+	}
 	w.reschedule(simEvent{kind: evBeat}, l)
-	if w.now < w.stopped || w.now < w.frozen || l.removed || l.down || l.cutOut || w.r.Float64() < l.loss {
+	if l.removed || l.down || l.cutOut || w.r.Float64() < l.loss {
 		return
 	}
 	w.at(w.now+w.delay(l), simEvent{kind: evBeatAtPeer, link: l})
