@@ -38,6 +38,7 @@ type stallMutant struct {
 	dropsStalls   bool // a node forgets the stalls that it knows when it loses its coordinator
 	graceRestarts bool // each notice begins the grace period again
 	lateGrace     bool // GraceFromLastContact
+	promptNotice  bool // a notice counts as new, although it may have been delayed
 	neverEnds     bool // a node does not report the end of a stall
 }
 
@@ -68,6 +69,7 @@ type stallNode struct {
 	blocked *BlockedWrites
 	known   uint64    // version of the last notice
 	heard   time.Time // from its coordinator
+	lostAt  time.Time // since when it has not reached the present coordinator; zero while it does
 
 	cutAt, cutUntil time.Time // it cannot reach the others
 	dead            bool      // its writes still land until it is fenced
@@ -220,6 +222,7 @@ func (s *stallSim) elect() {
 	var members []NodeID
 	for _, m := range s.nodes {
 		m.known = 0
+		m.lostAt = time.Time{}
 		if !s.startsKnown {
 			members = append(members, m.id)
 		}
@@ -235,7 +238,12 @@ func (s *stallSim) exchange(n *stallNode) {
 		n.own = Stalls{}
 		n.own.Add(1, stalled...)
 	}
-	switch lost := s.lostFor(n); {
+	lost := s.lostFor(n)
+	n.lostAt = time.Time{}
+	if lost >= 0 && s.leader != nil {
+		n.lostAt = s.now.Add(-lost)
+	}
+	switch {
 	case lost < 0:
 		s.report(n)
 	case s.leader != nil && !s.leader.dead && lost >= silentAfter:
@@ -252,6 +260,7 @@ func (s *stallSim) exchange(n *stallNode) {
 }
 
 // lostFor returns how long a node has not reached a coordinator, or -1 if it does. Nodes learn at once of a vacancy.
+// A link's silence counts from its last message, so it continues if one end returns after the other was cut off.
 func (s *stallSim) lostFor(n *stallNode) time.Duration {
 	lost := time.Duration(-1)
 	switch {
@@ -264,6 +273,9 @@ func (s *stallSim) lostFor(n *stallNode) time.Duration {
 		if end.isCut() {
 			lost = max(lost, s.now.Sub(end.cutAt))
 		}
+	}
+	if lost >= 0 && !n.lostAt.IsZero() {
+		lost = max(lost, s.now.Sub(n.lostAt))
 	}
 	return lost
 }
@@ -282,7 +294,9 @@ func (s *stallSim) report(n *stallNode) {
 	if n == s.leader && !s.sharedUnseen && !slices.Equal(stalled, s.table.own[1]) {
 		s.table.SetOwn(1, stalled)
 	}
-	n.heard = s.now
+	if s.promptNotice {
+		n.heard = s.now
+	}
 	s.reports++
 	r := StallReport{Number: s.reports, Stalls: n.own}
 	if s.noReport {
@@ -295,6 +309,7 @@ func (s *stallSim) report(n *stallNode) {
 	if n.known != s.table.Version() {
 		s.notify(n, s.table.Notice(n.id))
 	}
+	n.heard = s.now
 }
 
 func (s *stallSim) notify(n *stallNode, notice StallNotice) {
@@ -381,6 +396,18 @@ func TestStallSimulation(t *testing.T) {
 	}
 	if overtakers == 0 {
 		t.Error("no write has waited for a stalled write")
+	}
+}
+
+// TestStallOfANotice replays a history in which a brief outage of the coordinator delays the notice of a silent node.
+// Random histories seldom have one.
+func TestStallOfANotice(t *testing.T) {
+	const seed = 873563757
+	if err := newStallSim(seed, stallMutant{}).run(); err != nil {
+		t.Error(err)
+	}
+	if err := newStallSim(seed, stallMutant{promptNotice: true}).run(); err == nil || !finds(err, "NoLateWrite") {
+		t.Errorf("without the rule: %v", err)
 	}
 }
 

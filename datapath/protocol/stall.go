@@ -21,6 +21,7 @@ import (
 //   - NoNoticeIsUnknown: a node that does not hear its coordinator, or has not heard any yet, knows nothing.
 //   - GraceFromLastContact: its UnknownGrace counts from when it last heard the coordinator. Otherwise the times to
 //     notice a silent node and a silent coordinator would add up, if the coordinator is lost just before it tells.
+//     The same holds for a notice, which a brief outage of the link may have delayed: it counts from the contact before.
 //   - TermsStartUnknown: a new coordinator knows nothing until each member has reported, acknowledged or been fenced.
 //     Nodes keep the stalls that they know until then.
 
@@ -82,6 +83,8 @@ type StallExchanger interface {
 type RemoteExchanger interface {
 	// LastHeard returns when a message of that node last arrived.
 	LastHeard() time.Time
+	// HeardEarlier is LastHeard without the messages that have only just arrived, which may have been delayed together.
+	HeardEarlier() time.Time
 }
 
 // StallTable is the coordinator's record of the stalled writes of a term.
@@ -183,8 +186,8 @@ type WriteGate struct {
 	graceEnd time.Time // of the present period in which something is unknown
 }
 
-// Notify applies a notice of a coordinator that was last heard at that time. A node that has lost its coordinator
-// applies one that has only AllUnknown.
+// Notify applies a notice of a coordinator that was last heard at that time, not counting the notice.
+// A node that has lost its coordinator applies one that has only AllUnknown.
 func (g *WriteGate) Notify(n StallNotice, heard time.Time) {
 	if g.informed && len(g.unknown) == 0 {
 		g.graceEnd = heard.Add(UnknownGrace)

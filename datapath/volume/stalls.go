@@ -141,10 +141,12 @@ func (s *stallTracker) notify(t *term, n protocol.StallNotice) {
 		return
 	}
 	s.lastHeard = time.Now
+	heard := time.Now()
 	if remote, ok := t.c.(protocol.RemoteExchanger); ok {
 		s.lastHeard = remote.LastHeard
+		heard = remote.HeardEarlier()
 	}
-	s.gate.Notify(n, time.Now())
+	s.gate.Notify(n, heard)
 	s.publish()
 }
 

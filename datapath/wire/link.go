@@ -35,7 +35,7 @@ type link struct {
 	cancel    context.CancelCauseFunc
 	resetOnce sync.Once
 	socket    atomic.Pointer[net.Conn]
-	lastHeard atomic.Pointer[time.Time]
+	lastHeard atomic.Pointer[linkContact]
 	watchdog  *time.Timer   // resets the link when the server is silent
 	sparse    atomic.Bool   // see manyLinks
 	wakeup    chan struct{} // requests a ping at once; capacity 1
@@ -173,9 +173,28 @@ func (l *link) awaitPong(number uint64, within time.Duration) bool {
 	}
 }
 
+// linkContact says when messages of the server have arrived. Those within half a Timing.Ping of each other form a
+// burst, as after an outage.
+type linkContact struct {
+	last        time.Time
+	burstBegan  time.Time
+	beforeBurst time.Time // the last message before it, or else its first
+}
+
+// with returns c, which may be nil, after a message at now.
+func (c *linkContact) with(now time.Time, t Timing) *linkContact {
+	switch {
+	case c == nil:
+		return &linkContact{last: now, burstBegan: now, beforeBurst: now}
+	case now.Sub(c.burstBegan) > t.Ping/2:
+		return &linkContact{last: now, burstBegan: now, beforeBurst: c.last}
+	}
+	return &linkContact{last: now, burstBegan: c.burstBegan, beforeBurst: c.beforeBurst}
+}
+
 // heard records a sign of life from the server.
 func (l *link) heard() {
-	l.lastHeard.Store(new(time.Now()))
+	l.lastHeard.Store(l.lastHeard.Load().with(time.Now(), l.opts.Timing))
 	l.watchdog.Reset(l.opts.Timing.silenceLimit(l.sparse.Load()))
 }
 

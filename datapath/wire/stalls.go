@@ -52,10 +52,20 @@ func (c *Client) ExchangeStalls(
 func (c *Client) LastHeard() time.Time {
 	if l := c.link.Load(); l != nil {
 		if at := l.lastHeard.Load(); at != nil {
-			return *at
+			return at.last
 		}
 	}
 	return time.Now().Add(-c.opts.Timing.silenceLimit(true))
+}
+
+// HeardEarlier implements protocol.RemoteExchanger.
+func (c *Client) HeardEarlier() time.Time {
+	if l := c.link.Load(); l != nil {
+		if at := l.lastHeard.Load(); at != nil {
+			return at.with(time.Now(), c.opts.Timing).beforeBurst
+		}
+	}
+	return c.LastHeard()
 }
 
 // awaitLink returns the link of the latest turn. Only the first turn must have been welcomed.

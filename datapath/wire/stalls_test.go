@@ -185,3 +185,21 @@ func FuzzStallNotice(f *testing.F) {
 		}
 	})
 }
+
+func TestMessagesAfterAnOutageCountFromBeforeIt(t *testing.T) {
+	timing, began := Timing{}.withDefaults(), time.Now()
+	var c *linkContact
+	for _, step := range []struct{ at, want time.Duration }{
+		{0, 0},
+		{timing.Ping, 0},
+		{2 * timing.Ping, timing.Ping},
+		{6 * timing.Ping, 2 * timing.Ping}, // the outage ends, and its messages arrive together
+		{6*timing.Ping + time.Millisecond, 2 * timing.Ping},
+		{7 * timing.Ping, 6*timing.Ping + time.Millisecond},
+	} {
+		c = c.with(began.Add(step.at), timing)
+		if got := c.beforeBurst.Sub(began); got != step.want {
+			t.Errorf("a message at %v counts from %v, want %v", step.at, got, step.want)
+		}
+	}
+}

@@ -136,6 +136,8 @@ type longSilentCoordinator struct{ remoteCoordinator }
 
 func (longSilentCoordinator) LastHeard() time.Time { return time.Now().Add(-protocol.UnknownGrace) }
 
+func (longSilentCoordinator) HeardEarlier() time.Time { return time.Now() }
+
 // TestGraceCountsFromTheLastContact loses a coordinator that may have known of a silent node for all of that time.
 func TestGraceCountsFromTheLastContact(t *testing.T) {
 	loopdev.NeedsDirect(t)
