@@ -93,6 +93,7 @@ func (w *simWorld) judge() error {
 	}
 	w.recordBlindSpan()
 	w.drain()
+	w.resumeBeats()
 	for _, v := range w.d.Judge(w.tickNow(), w.stamps()) {
 		w.tally[v.Kind.String()]++
 		if w.log != nil {

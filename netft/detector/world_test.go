@@ -24,7 +24,8 @@ type simWorld struct {
 	byPath  map[Path]*simLink
 	queue   eventQueue
 	serial  int
-	waiting int // datagrams in the socket's buffer
+	waiting int        // datagrams in the socket's buffer
+	unsent  []*simLink // whose beat has fallen into a stop
 
 	stopped, frozen, busy time.Duration // ends of the process stop, kernel stall and slow ticks
 	lateMin, lateMax      time.Duration // of a slow tick
@@ -410,11 +411,11 @@ func (w *simWorld) delay(l *simLink) time.Duration {
 	return d
 }
 
-// beat sends a beat of the observer. Like the heartbeat thread, an observer that was stopped or frozen sends each overdue
-// beat at most one tick after it has judged again.
+// beat sends a beat of the observer. The heartbeat thread serves a share of its paths in each tick, so a beat that
+// falls into a stop is sent in one of the first ticks after it.
 func (w *simWorld) beat(l *simLink) {
-	if until := max(w.stopped, w.frozen); w.now < until {
-		w.at(until+w.upTo(w.tick), simEvent{kind: evBeat, link: l})
+	if w.now < w.stopped || w.now < w.frozen {
+		w.unsent = append(w.unsent, l)
 		return
 	}
 	w.reschedule(simEvent{kind: evBeat}, l)
@@ -422,6 +423,14 @@ func (w *simWorld) beat(l *simLink) {
 		return
 	}
 	w.at(w.now+w.delay(l), simEvent{kind: evBeatAtPeer, link: l})
+}
+
+// resumeBeats is called in each tick that the observer executes.
+func (w *simWorld) resumeBeats() {
+	for _, l := range w.unsent {
+		w.at(w.now+time.Duration(w.r.IntN(TicksPerInterval))*w.tick, simEvent{kind: evBeat, link: l})
+	}
+	w.unsent = nil
 }
 
 func (w *simWorld) answerBeat(l *simLink) {
