@@ -173,23 +173,29 @@ func (l *link) awaitPong(number uint64, within time.Duration) bool {
 	}
 }
 
-// linkContact says when messages of the server have arrived. Those within half a Timing.Ping of each other form a
-// burst, as after an outage.
+// linkContact says when messages of the server have arrived. A burst is the messages that follow a gap: those within
+// half a Timing.Ping, or within Timing.Silence after an outage, when TCP may still be catching up.
 type linkContact struct {
 	last        time.Time
-	burstBegan  time.Time
+	burstEnd    time.Time
 	beforeBurst time.Time // the last message before it, or else its first
 }
 
 // with returns c, which may be nil, after a message at now.
 func (c *linkContact) with(now time.Time, t Timing) *linkContact {
-	switch {
-	case c == nil:
-		return &linkContact{last: now, burstBegan: now, beforeBurst: now}
-	case now.Sub(c.burstBegan) > t.Ping/2:
-		return &linkContact{last: now, burstBegan: now, beforeBurst: c.last}
+	if c == nil {
+		return &linkContact{last: now, burstEnd: now, beforeBurst: now}
 	}
-	return &linkContact{last: now, burstBegan: c.burstBegan, beforeBurst: c.beforeBurst}
+	next := *c
+	next.last = now
+	if now.After(c.burstEnd) {
+		next.beforeBurst = c.last
+		next.burstEnd = now.Add(t.Ping / 2)
+		if now.Sub(c.last) > 5*t.Ping/2 { // more than between sparse pings
+			next.burstEnd = now.Add(t.Silence)
+		}
+	}
+	return &next
 }
 
 // heard records a sign of life from the server.

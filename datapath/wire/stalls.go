@@ -16,6 +16,8 @@ import (
 // ExchangeStalls belongs to a link, and not to a turn. The next turn waits for the calls of the previous turn, which
 // may be stalled on the disk themselves. The node would be silent meanwhile, and all writes to its images would wait.
 
+var _ protocol.RemoteExchanger = (*Client)(nil)
+
 // stallAwaiter is a Backend whose term begins by waiting for each member's report.
 // Until 0.10: nodes of release 0.8 send none.
 type stallAwaiter interface {

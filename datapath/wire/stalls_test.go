@@ -104,6 +104,9 @@ func TestLastHeardStopsWithTheLink(t *testing.T) {
 	if heard := c.LastHeard(); heard.Before(before) {
 		t.Errorf("a coordinator that has just answered was last heard %v ago", time.Since(heard))
 	}
+	if earlier := c.HeardEarlier(); earlier.IsZero() || earlier.After(c.LastHeard()) {
+		t.Errorf("the earlier contact was at %v, and the last at %v", earlier, c.LastHeard())
+	}
 	l := c.link.Load()
 	if err := p.sv.Stop(ctx); err != nil {
 		t.Fatal(err)
@@ -195,7 +198,9 @@ func TestMessagesAfterAnOutageCountFromBeforeIt(t *testing.T) {
 		{2 * timing.Ping, timing.Ping},
 		{6 * timing.Ping, 2 * timing.Ping}, // the outage ends, and its messages arrive together
 		{6*timing.Ping + time.Millisecond, 2 * timing.Ping},
-		{7 * timing.Ping, 6*timing.Ping + time.Millisecond},
+		{8 * timing.Ping, 2 * timing.Ping}, // a retransmission
+		{10 * timing.Ping, 2 * timing.Ping},
+		{11 * timing.Ping, 10 * timing.Ping},
 	} {
 		c = c.with(began.Add(step.at), timing)
 		if got := c.beforeBurst.Sub(began); got != step.want {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"sync/atomic"
 	"testing"
@@ -138,9 +139,47 @@ func (longSilentCoordinator) LastHeard() time.Time { return time.Now().Add(-prot
 
 func (longSilentCoordinator) HeardEarlier() time.Time { return time.Now() }
 
-// TestGraceCountsFromTheLastContact loses a coordinator that may have known of a silent node for all of that time.
+// lateNoticeCoordinator announces a silent node when told ends. The notice has been under way for a whole grace period.
+type lateNoticeCoordinator struct {
+	remoteCoordinator
+	told  context.Context //nolint:containedctx // a signal
+	image protocol.ImageID
+}
+
+func (lateNoticeCoordinator) LastHeard() time.Time { return time.Now() }
+
+func (c lateNoticeCoordinator) HeardEarlier() time.Time {
+	if c.told.Err() == nil {
+		return time.Now()
+	}
+	return time.Now().Add(-protocol.UnknownGrace)
+}
+
+func (c lateNoticeCoordinator) ExchangeStalls(
+	ctx context.Context, node protocol.NodeID, r protocol.StallReport,
+) (protocol.StallNotice, error) {
+	if r.Known == math.MaxUint64 {
+		<-ctx.Done()
+		return protocol.StallNotice{}, ctx.Err()
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.told, cancel)() //nolint:contextcheck // the signal ends the call too
+	if notice, err := c.remoteCoordinator.ExchangeStalls(ctx, node, r); c.told.Err() == nil {
+		return notice, err
+	}
+	return protocol.StallNotice{Version: math.MaxUint64, Unknown: []protocol.ImageID{c.image}}, nil
+}
+
+// TestGraceCountsFromTheLastContact loses a coordinator that may have known of a silent node for all of that time, or
+// hears of that node only then.
 func TestGraceCountsFromTheLastContact(t *testing.T) {
 	loopdev.NeedsDirect(t)
+	t.Run("a lost coordinator", func(t *testing.T) { testGraceIsOver(t, false) })
+	t.Run("a late notice", func(t *testing.T) { testGraceIsOver(t, true) })
+}
+
+func testGraceIsOver(t *testing.T, byNotice bool) {
 	s := newSAN(t, 2, filesystem.XFS)
 	s.beginTerm(0)
 	n := s.nodes[1]
@@ -149,9 +188,18 @@ func TestGraceCountsFromTheLastContact(t *testing.T) {
 	s.must(s.elected.Handover(ctx))
 	next := s.elect(0)
 	s.must(s.nodes[0].vol.Follow(ctx, next.linkFor(0)))
-	s.must(n.vol.Follow(ctx, longSilentCoordinator{remoteCoordinator{next.Coordinator, next.Coordinator}}))
+	remote := remoteCoordinator{next.Coordinator, next.Coordinator}
+	told, endGrace := context.WithCancel(t.Context())
+	defer endGrace()
+	if byNotice {
+		s.must(n.vol.Follow(ctx, lateNoticeCoordinator{remote, told, im.ID()}))
+	} else {
+		s.must(n.vol.Follow(ctx, longSilentCoordinator{remote}))
+	}
 	n.untilDirect(im, pattern(block, 1), 0)
-	n.vol.Orphan()
+	if endGrace(); !byNotice {
+		n.vol.Orphan()
+	}
 	time.Sleep(overtakeTime)
 	written := inBackground(func() error { return n.write(im, pattern(block, 2), 0) })
 	select {
