@@ -164,7 +164,7 @@ func (c lateNoticeCoordinator) ExchangeStalls(
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(c.told, cancel)() //nolint:contextcheck // the signal ends the call too
+	defer context.AfterFunc(c.told, cancel)()
 	if notice, err := c.remoteCoordinator.ExchangeStalls(ctx, node, r); c.told.Err() == nil {
 		return notice, err
 	}
